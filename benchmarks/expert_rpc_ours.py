@@ -26,10 +26,10 @@ from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.replies import Hello
 from murmura.protocols.run import SgdSpec
-from murmura.swarm.calls import Caller, Guard
-from murmura.swarm.calls.endpoints import Endpoints
-from murmura.swarm.calls.rates import UNLIMITED
-from murmura.swarm.hosting.compute import ComputeThread, torch_threads
+from murmura.swarm.runtime.calls import Caller, Guard
+from murmura.swarm.runtime.calls.endpoints import Endpoints
+from murmura.swarm.runtime.calls.rates import UNLIMITED
+from murmura.swarm.runtime.hosting.compute import ComputeThread, torch_threads
 
 RUN = RunID(bytes(32))
 SGD = SgdSpec(kind="sgd", lr=1e-4, momentum=0.0, weight_decay=0.0)

@@ -19,11 +19,11 @@ import torch
 from safetensors.torch import save_file
 from torch import Tensor
 
-from murmura.swarm.hosting.device import find_device
-from murmura.swarm.huggingface.frozen import freeze
-from murmura.swarm.huggingface.quantization import dequantize, quantize
-from murmura.swarm.huggingface.stored import StoredTensors
-from murmura.swarm.huggingface.weight_cache import WeightCache
+from murmura.swarm.inputs.huggingface.frozen import freeze
+from murmura.swarm.inputs.huggingface.quantization import dequantize, quantize
+from murmura.swarm.inputs.huggingface.stored import StoredTensors
+from murmura.swarm.inputs.huggingface.weight_cache import WeightCache
+from murmura.swarm.runtime.hosting.device import find_device
 
 _ROWS: Final = 5760
 _COLUMNS: Final = 2880

@@ -30,7 +30,7 @@ from benchmarks.moe.plots import draw
 from benchmarks.moe.report import best_rates, figures, name_of
 from benchmarks.moe.trainers import Outcome, Sizes
 from murmura.node.machine.host.limits import processor
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 
 
 def main() -> int:

@@ -24,7 +24,7 @@ import click
 from benchmarks.workers import cpu_seconds_of, processor
 from murmura.node.machine.control.local import MURMURA, LocalNode, stop_all
 from murmura.node.machine.host.identity import Identity
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.legacy.text import read_text
 
 BOUNDS: Final[dict[str, float]] = {
     "ready_seconds": 1.5,

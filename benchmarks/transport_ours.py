@@ -19,8 +19,8 @@ from murmura.protocols.handshake import protocol_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import Hello
 from murmura.protocols.schema import encode
-from murmura.swarm.calls import Answer, Caller, Incoming, Service, WireTensor
-from murmura.swarm.calls.channel import allocate
+from murmura.swarm.runtime.calls import Answer, Caller, Incoming, Service, WireTensor
+from murmura.swarm.runtime.calls.channel import allocate
 
 SERVICE = "benchmark"
 DEADLINE_S = 120.0

@@ -20,7 +20,7 @@ from torch import Tensor, nn
 
 import murmura
 from murmura.protocols.frames import TensorSpec
-from murmura.swarm.tensors.wire import from_wire, to_wire
+from murmura.swarm.runtime.tensors.wire import from_wire, to_wire
 
 PEERS = 2
 SIZE = 128

@@ -47,12 +47,8 @@ from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.records import run_key
 from murmura.protocols.shown import counted
 from murmura.protocols.status.moe import MoeSection
-from murmura.swarm.calls import Answer, Incoming, Refusal
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.data.errors import DataError
 from murmura.swarm.gossip.peer import GOSSIP
-from murmura.swarm.hosting.errors import ClosedError
-from murmura.swarm.hosting.schedule import learning_rate
+from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.mode import (
     ExportRefusedError,
     Handover,
@@ -62,14 +58,18 @@ from murmura.swarm.mode import (
     RunContext,
 )
 from murmura.swarm.mode_info import ExportOptions
-from murmura.swarm.presence import LOOK_UP_EVERY_S, Presence
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.initial import InitialState
-from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
-from murmura.swarm.state.part import Part
-from murmura.swarm.state.rpcs import STATE
-from murmura.swarm.state.snapshot import Snapshot
-from murmura.swarm.state.transfer import Snapshots as StateService
+from murmura.swarm.runtime.calls import Answer, Incoming, Refusal
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.hosting.errors import ClosedError
+from murmura.swarm.runtime.hosting.schedule import learning_rate
+from murmura.swarm.runtime.presence import LOOK_UP_EVERY_S, Presence
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.initial import InitialState
+from murmura.swarm.runtime.state.manifest import MANIFEST_BYTES_MAX
+from murmura.swarm.runtime.state.part import Part
+from murmura.swarm.runtime.state.rpcs import STATE
+from murmura.swarm.runtime.state.snapshot import Snapshot
+from murmura.swarm.runtime.state.transfer import Snapshots as StateService
 from murmura.swarm.whole_model.out_of_memory import LEAVE_S
 from murmura.swarm.whole_model.setup import initial_state, open_device
 

@@ -29,13 +29,13 @@ from murmura.protocols.frames import Limits
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.run import RunSpec, ScriptExpertsSpec, run_from_plain
 from murmura.protocols.status.moe import MoeSection
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.hosting.optimizers import FlatOptimizer, MakeOptimizer, TorchOptimizer
-from murmura.swarm.hosting.torch_state import state_form
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
-from murmura.swarm.presence import Presence
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.part import Part
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.hosting.optimizers import FlatOptimizer, MakeOptimizer, TorchOptimizer
+from murmura.swarm.runtime.hosting.torch_state import state_form
+from murmura.swarm.runtime.presence import Presence
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.part import Part
 
 CLIP_NORM: Final = 1.0
 """Gradient norm limit for each expert step, since any member can send a gradient."""

@@ -44,9 +44,9 @@ if TYPE_CHECKING:
     from murmura.protocols.invite import Invite
     from murmura.protocols.invite import invite_from_text as read_invite
     from murmura.protocols.run import RunSpec
-    from murmura.swarm.averaging.codecs import BlockCodec
     from murmura.swarm.collective.methods import register_method
     from murmura.swarm.collective.methods.base import OuterMethod
+    from murmura.swarm.runtime.averaging.codecs import BlockCodec
 
 __all__ = [
     "Attachment",
@@ -74,7 +74,7 @@ __all__ = [
 
 _WHERE = {
     "Attachment": ("murmura.node.commands.script.attach", "Attachment"),
-    "BlockCodec": ("murmura.swarm.averaging.codecs", "BlockCodec"),
+    "BlockCodec": ("murmura.swarm.runtime.averaging.codecs", "BlockCodec"),
     "DiLoCo": ("murmura.protocols.collective.settings", "CollectiveSpec"),
     "Gossip": ("murmura.protocols.gossip.settings", "GossipSpec"),
     "Invite": ("murmura.protocols.invite", "Invite"),

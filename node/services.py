@@ -18,11 +18,11 @@ import trio
 from murmura.protocols.errors import ProtocolError
 from murmura.protocols.status.node import Sections, named_sections
 from murmura.protocols.status.services import ServiceSection
-from murmura.swarm.hosting.progress import Activity
 from murmura.swarm.mode import Progress, RestartNeededError
+from murmura.swarm.runtime.hosting.progress import Activity
 
 if TYPE_CHECKING:
-    from murmura.swarm.staged_inference.client import GenerationClient
+    from murmura.swarm.results.staged_inference.client import GenerationClient
 
 log = logging.getLogger(__name__)
 

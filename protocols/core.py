@@ -1,7 +1,7 @@
 """The interface of all cores, and the events and effects that they share.
 
 A core is a sans-I/O state machine: it takes a timestamped event and returns effects. It has no clock,
-I/O or tensors, and uses the `random.Random` it was given. `swarm.driver` runs cores on the real
+I/O or tensors, and uses the `random.Random` it was given. `swarm.runtime.driver` runs cores on the real
 network, and the simulator runs the same cores on a fake one.
 """
 

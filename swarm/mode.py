@@ -25,24 +25,24 @@ from murmura.protocols.model_standing import ModelStanding
 from murmura.protocols.ports import Directory, Host, Signer, VerifySignature
 from murmura.protocols.run import RunSpec
 from murmura.protocols.status.mode import ProgressStatus
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.data.source import DataSource, LocalSource, RunData
-from murmura.swarm.files.giving import GivenFiles
+from murmura.swarm.inputs.data.source import DataSource, LocalSource, RunData
+from murmura.swarm.inputs.files.giving import GivenFiles
 from murmura.swarm.mode_info import Forecast, NodeOptions
-from murmura.swarm.state.best import BestStore
-from murmura.swarm.state.part import Part
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.state.best import BestStore
+from murmura.swarm.runtime.state.part import Part
 
 if TYPE_CHECKING:
     from torch import Tensor
 
     from murmura.protocols.frames import TensorSpec
-    from murmura.swarm.calls import Guard, Rates
-    from murmura.swarm.data.shards.feed import Feed
-    from murmura.swarm.hosting.compute import ComputeThread
-    from murmura.swarm.models.cut import Cut
-    from murmura.swarm.resources import Resources
-    from murmura.swarm.state.abandoned import Abandoned
-    from murmura.swarm.state.checkpoint import Checkpoint
+    from murmura.swarm.inputs.data.shards.feed import Feed
+    from murmura.swarm.inputs.models.cut import Cut
+    from murmura.swarm.runtime.calls import Guard, Rates
+    from murmura.swarm.runtime.hosting.compute import ComputeThread
+    from murmura.swarm.runtime.resources import Resources
+    from murmura.swarm.runtime.state.abandoned import Abandoned
+    from murmura.swarm.runtime.state.checkpoint import Checkpoint
 
 
 _Result = TypeVar("_Result")
@@ -232,7 +232,7 @@ class RunContext:
 
     async def _read_data(self) -> RunData:
         def read() -> RunData:
-            from murmura.swarm.kinds.opening import read_data  # loads numpy
+            from murmura.swarm.inputs.kinds.opening import read_data  # loads numpy
 
             return read_data(
                 self.run,

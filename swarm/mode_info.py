@@ -14,18 +14,18 @@ from murmura.protocols.export_guard import ExportGuard
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import ModelSettings
-from murmura.swarm.planning.estimates import Estimate, Estimator, MemberSpeed
-from murmura.swarm.planning.estimates import MethodChoice as MethodChoice
-from murmura.swarm.planning.estimates import Scaling as Scaling
-from murmura.swarm.planning.estimates import StepLoad as StepLoad
-from murmura.swarm.planning.estimates import StepTime as StepTime
-from murmura.swarm.planning.tables import ModeTable, Table
-from murmura.swarm.units import Unit
+from murmura.swarm.runtime.planning.estimates import Estimate, Estimator, MemberSpeed
+from murmura.swarm.runtime.planning.estimates import MethodChoice as MethodChoice
+from murmura.swarm.runtime.planning.estimates import Scaling as Scaling
+from murmura.swarm.runtime.planning.estimates import StepLoad as StepLoad
+from murmura.swarm.runtime.planning.estimates import StepTime as StepTime
+from murmura.swarm.runtime.planning.tables import ModeTable, Table
+from murmura.swarm.runtime.units import Unit
 
 if TYPE_CHECKING:
     from murmura.protocols.model_records import ModelRecord
-    from murmura.swarm.state.checkpoint import Checkpoint
-    from murmura.swarm.state.inventory import StoredRun
+    from murmura.swarm.runtime.state.checkpoint import Checkpoint
+    from murmura.swarm.runtime.state.inventory import StoredRun
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,7 +43,7 @@ class NodeOptions:
     memory_max_bytes: int | None = None
     """Total memory limit of this node. None means unlimited."""
     device: str = "auto"
-    """See `swarm.hosting.device_names`."""
+    """See `swarm.runtime.hosting.device_names`."""
     threads: int = 1
     nice: int = 0
     begin_anew: bool = False
@@ -167,7 +167,7 @@ class ModeInfo:
     sends: str = "weights and model updates"
     """What members receive from a node that trains. The node tells its operator at every start."""
     measure: str = ""
-    """Hook that imports torch: (run, data path, seconds) -> Iterator[swarm.measuring.Measured]."""
+    """Hook that imports torch: (run, data path, seconds) -> Iterator[swarm.runtime.measuring.Measured]."""
     takes_device: bool = False
     """Whether the mode supports GPUs and `measure` takes a `device` keyword. Otherwise CPU only."""
     takes_devices: bool = False
@@ -179,7 +179,7 @@ class ModeInfo:
     check_node_options: Callable[[RunSpec, NodeOptions], None] = lambda run, node_options: None
     """Raises ValueError if the run forbids the options, or DataError if a plug-in is missing."""
     check_data: Callable[[RunSpec, str], str] = lambda run, path: "nothing to read"
-    """Reads and describes the run's data, from `path` if given. Raises swarm.data.errors.DataError."""
+    """Reads and describes the run's data, from `path` if given. Raises swarm.inputs.data.errors.DataError."""
     forecast: Callable[[RunSpec], tuple[Forecast, ...]] = lambda run: ()
     """Estimates the memory of each part a node may hold; () if that requires building the model."""
     node_forecast: Callable[[RunSpec, int], Forecast] | None = None
@@ -240,7 +240,7 @@ class ModeInfo:
     mode's status section, whose type only the mode knows.
     """
     result: str = ""
-    """Hook: (ResultContext) -> Result, both in swarm.export.result. Empty means one model, which
+    """Hook: (ResultContext) -> Result, both in swarm.results.export.result. Empty means one model, which
     `Mode.export` writes, or which the hooks below assemble from checkpoints.
     """
     name_in_model: str = ""
@@ -249,7 +249,7 @@ class ModeInfo:
     """Hook in place of `name_in_model`: (run, checkpoints by part) -> the full model's parameters."""
     build_exported: str = ""
     """Hook that imports torch: (metadata, tensors) -> nn.Module, for an export with settings under the
-    mode's name. Raises swarm.export.single_file.ExportError. Empty uses the run's model as is.
+    mode's name. Raises swarm.results.export.single_file.ExportError. Empty uses the run's model as is.
     """
     checkpoint_parts: Callable[[RunSpec], tuple[str, ...]] = lambda run: ()
     """The parts of a full checkpoint, which `[start]` can refer to; () if the mode has no support."""
@@ -258,7 +258,7 @@ class ModeInfo:
     is_whole: Callable[[str, bytes], bool] = lambda part, note: False
     """Whether a checkpoint, given its part name and note, is the complete, best available model."""
     stored_model: str = ""
-    """Hook that imports torch: (run, checkpoints) -> swarm.export.stored_model.StoredModel. For modes
+    """Hook that imports torch: (run, checkpoints) -> swarm.results.export.stored_model.StoredModel. For modes
     whose parts count steps separately; by default a model is all `checkpoint_parts` at one step.
     """
     check_start: str = ""

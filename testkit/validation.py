@@ -1,7 +1,7 @@
 """Recompute a run's validation loss from an export.
 
 Neither the product's sampler nor its loss is used: the sequences follow "Validation loss" in
-swarm/data/corpus/README.md, and Hugging Face exports are loaded by `transformers` and `peft` alone.
+swarm/inputs/data/corpus/README.md, and Hugging Face exports are loaded by `transformers` and `peft` alone.
 """
 
 import csv

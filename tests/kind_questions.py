@@ -13,8 +13,8 @@ from murmura.protocols.run.kind import KindSettings
 
 ROOT = Path(__file__).resolve().parent.parent
 IMPLEMENT_KINDS = {
-    "swarm/kinds/": "the implementations and their registries",
-    "swarm/data/legacy/": "the frozen reader that three older data kinds share",
+    "swarm/inputs/kinds/": "the implementations and their registries",
+    "swarm/inputs/data/legacy/": "the frozen reader that three older data kinds share",
     "protocols/moe/settings.py": "the mode has different rules for its two kinds of model",
 }
 
@@ -27,7 +27,7 @@ def _is_kind(value: object) -> bool:
 _SETTINGS = {name for name, value in (vars(data) | vars(model)).items() if _is_kind(value)}
 _IMPLEMENTATIONS = {"TextTask", "ClassificationTask", "TextModel", "TokenTextModel"} | {
     name
-    for path in (ROOT / "swarm/kinds").rglob("*.py")
+    for path in (ROOT / "swarm/inputs/kinds").rglob("*.py")
     for name in re.findall(r"class (\w+Kind)\b", path.read_text("utf-8"))
 }
 _TAGS = {

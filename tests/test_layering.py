@@ -78,11 +78,14 @@ NEVER = {
     "cloudpickle": "it is pickle",
 }
 
-NODE_ORDER = ("machine", "stored", "http", "daemon", "commands")
-"""The layers of `node`, lowest first, with the web routes that the upper two share."""
-
-LOWEST_FIRST = ("model_files", "hub", "files", "tokenizers", "data", "huggingface", "kinds")
-"""Packages of `swarm`."""
+LOWEST_FIRST = {
+    "node": "machine stored http daemon commands",
+    "swarm": "runtime inputs training results whole_model collective gossip pipeline routed",
+    "swarm/inputs": "model_files models hub files tokenizers data inference huggingface kinds",
+    "moe": "planning huggingface calls trunk storage checks placement result",
+    "protocols/pipeline": "steps members routing consensus recovery copies audits",
+}
+"""All subpackages of each package."""
 
 PURE = ("trio", "torch", "hivemind", "libp2p", "asyncio", "socket", "numpy")
 
@@ -213,32 +216,23 @@ def _assert_no_cycle(stands_on: dict[Path, dict[Path, str]]) -> None:
         pytest.fail("; ".join(stands_on[one][other] for one, other in pairwise(circle)))
 
 
-def test_node_consists_of_layers_that_import_only_those_below() -> None:
-    assert {path.parent.name for path in ROOT.glob("node/*/__init__.py")} == set(NODE_ORDER)
-    levels = {f"node.{layer}": level for level, layer in enumerate(NODE_ORDER, start=1)}
+@pytest.mark.parametrize("package", LOWEST_FIRST)
+def test_each_layer_imports_only_those_below(package: str) -> None:
+    layers = LOWEST_FIRST[package].split()
+    assert {path.parent.name for path in ROOT.glob(f"{package}/*/__init__.py")} == set(layers)
+    names = [f"{package}.{layer}".replace("/", ".") for layer in layers]
+    for level, layer in enumerate(layers):
+        above = tuple(f"{name}." for name in names[level + 1 :])
+        for path in _modules(f"{package}/{layer}"):
+            for name in _imports(path, names):
+                assert not f"{name}.".startswith(above), f"{_name_of(path)} imports {name}"
 
-    def level_of(name: str) -> int:
-        return levels.get(".".join(name.split(".")[:2]), 0)
 
-    for path in _modules("node"):
-        for name in _imports(path, levels):
-            assert level_of(name) <= level_of(_name_of(path)), f"{_name_of(path)} imports {name}"
-
-
-def test_tokenizers_data_and_models_depend_on_each_other_in_one_direction() -> None:
-    """Each package counts with its subpackages, and with what it imports through other packages."""
-    imported: dict[str, set[str]] = defaultdict(set)
-    packages = {f"swarm.{path.stem}" for path in (ROOT / "swarm").iterdir()}
-    for path in _modules("swarm"):
-        package = path.relative_to(ROOT).with_suffix("").parts[1]
-        names = (name for name in _imports(path, packages) if name.startswith("swarm."))
-        imported[package].update(name.split(".")[1] for name in names)
-    for level, package in enumerate(LOWEST_FIRST):
-        reached = [package]
-        for importer in reached:
-            above = imported[importer].intersection(LOWEST_FIRST[level + 1 :])
-            assert not above, f"swarm/{package} depends on {above} through swarm/{importer}"
-            reached += sorted(imported[importer].difference(reached))
+def test_the_shared_modules_of_node_import_no_layer() -> None:
+    layers = [f"node.{layer}" for layer in LOWEST_FIRST["node"].split()]
+    for path in ROOT.glob("node/*.py"):
+        for name in _imports(path, layers):
+            assert not name.startswith(tuple(layers)), f"{_name_of(path)} imports {name}"
 
 
 def test_each_process_imports_only_its_own_library() -> None:
@@ -286,17 +280,23 @@ def test_protocols_load_without_event_loop_tensors_or_sockets() -> None:
 
 
 def test_only_their_implementations_ask_for_the_kind_of_data_or_model() -> None:
-    """Declare a property in `protocols/run`, or add a method to the kinds in `swarm/kinds`."""
+    """Declare a property in `protocols/run`, or add a method to the kinds in `swarm/inputs/kinds`."""
     assert list(questions_in_product()) == []
 
 
 def test_only_the_run_and_the_objectives_ask_which_objective_it_is() -> None:
     """Declare a property in `protocols/run/objective.py`, or add a method to `ObjectiveKind`."""
-    question = re.compile(r"teaches_preferences|import .*\b(Dpo|Rehearsing)\b|swarm\.preferences")
+    question = re.compile(
+        r"teaches_preferences|import .*\b(Dpo|Rehearsing)\b|swarm\.training\.preferences"
+    )
     asking = {
         path.parent for path in _modules(*PACKAGES) if question.search(path.read_text("utf-8"))
     }
-    assert asking == {ROOT / "protocols/run", ROOT / "swarm/objectives", ROOT / "swarm/preferences"}
+    assert asking == {
+        ROOT / "protocols/run",
+        ROOT / "swarm/training/objectives",
+        ROOT / "swarm/training/preferences",
+    }
 
 
 @pytest.mark.parametrize(
@@ -347,11 +347,11 @@ def test_few_modules_know_the_older_data_kinds() -> None:
         path.relative_to(ROOT).as_posix()
         for path in _modules("swarm", "moe")
         if "legacy" not in path.parts
-        and any(name.startswith("swarm.data.legacy") for name in _imports(path))
+        and any(name.startswith("swarm.inputs.data.legacy") for name in _imports(path))
     }
     assert importers == {
-        "swarm/kinds/data/legacy.py",
-        "swarm/learner/preview.py",
+        "swarm/inputs/kinds/data/legacy.py",
+        "swarm/training/learner/preview.py",
         "swarm/pipeline/trainer/data.py",
     }
 
@@ -384,7 +384,7 @@ def test_only_entry_points_import_the_composition_root() -> None:
 def test_calls_between_peers_are_declared() -> None:
     """An `Rpc` decodes each message and blames its sender, which a bare call leaves to its user."""
     for path in _modules(*PACKAGES):
-        if path.parent != ROOT / "swarm/calls":
+        if path.parent != ROOT / "swarm/runtime/calls":
             bare = re.search(r"caller\.(call|cast|cast_nowait)\(", path.read_text("utf-8"))
             assert not bare, f"{path.relative_to(ROOT)} uses {bare[0]}"
 

@@ -26,7 +26,7 @@ from benchmarks.own_data.daemons import murmura
 from benchmarks.workers import processor
 from murmura.node.commands.create.fine_tuning import FACT_PASSES
 from murmura.protocols.run import run_from_plain
-from murmura.swarm.hosting.threads import load_torch
+from murmura.swarm.runtime.hosting.threads import load_torch
 
 if TYPE_CHECKING:
     from benchmarks.answers.scoring import Quiz

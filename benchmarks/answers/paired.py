@@ -15,9 +15,9 @@ from typing import Any, Final
 from benchmarks.answers.faqs import Fact
 from benchmarks.answers.scoring import Quiz, Scorer
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.speedups import Speedups
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.runtime.hosting.speedups import Speedups
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 
 _SPARE_BYTES: Final = 4 << 30
 

@@ -20,12 +20,12 @@ from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.protocols.averaging.settings import AveragingSpec
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.replies import Hello
-from murmura.swarm.averaging.all_reduce import Averager, RoundAbortedError
-from murmura.swarm.calls import Caller, Guard
-from murmura.swarm.calls.endpoints import Endpoints
-from murmura.swarm.calls.rates import UNLIMITED
-from murmura.swarm.hosting.compute import ComputeThread, torch_threads
-from murmura.swarm.verification.verifier import Verifier
+from murmura.swarm.collective.verification.verifier import Verifier
+from murmura.swarm.runtime.averaging.all_reduce import Averager, RoundAbortedError
+from murmura.swarm.runtime.calls import Caller, Guard
+from murmura.swarm.runtime.calls.endpoints import Endpoints
+from murmura.swarm.runtime.calls.rates import UNLIMITED
+from murmura.swarm.runtime.hosting.compute import ComputeThread, torch_threads
 
 RUN = RunID(bytes(32))
 

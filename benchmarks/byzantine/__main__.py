@@ -23,7 +23,7 @@ from benchmarks.byzantine.overhead import overhead
 from benchmarks.byzantine.report import figures
 from benchmarks.byzantine.verified import PROTOCOL_ATTACKS
 from murmura.node.machine.host.limits import processor
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.attacks.gradients import ATTACKS
 
 LATE: Final = ("sign_flip", "little_is_enough")

@@ -20,11 +20,11 @@ from murmura.protocols.run import (
     SecuritySpec,
     TrainingSpec,
 )
-from murmura.swarm.averaging.butterfly import part_slices
-from murmura.swarm.averaging.clipping import clipped_mean
-from murmura.swarm.hosting.errors import NonFiniteError
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import Task, open_task
+from murmura.swarm.runtime.averaging.butterfly import part_slices
+from murmura.swarm.runtime.averaging.clipping import clipped_mean
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import Task, open_task
 from testkit.attacks.gradients import ATTACKS, Attack, classes_of, flipped
 
 PEERS: Final = 16

@@ -19,7 +19,7 @@ from benchmarks.byzantine.trial import Outcome, Trial, train
 from benchmarks.scaling.baseline import in_threads
 from benchmarks.scaling.runs import SHAKESPEARE, SMALL, single
 from murmura.node.machine.host.limits import processor
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.attacks.malicious import ATTACKS
 from testkit.swarm.data.texts import read_texts, write_dataset
 from testkit.virtual.runs import new_file, parsed

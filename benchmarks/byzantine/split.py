@@ -16,7 +16,7 @@ import torch
 
 from benchmarks.bounds import outside
 from murmura.node.machine.host.limits import processor
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 
 AT_LEAST: Final = {"pipeline_honest_audits": 200, "moe_honest_audits": 200}
 AT_MOST: Final = {

@@ -24,14 +24,14 @@ from murmura.protocols.verification.events import Check, Checked, Found, MeanAgr
 from murmura.protocols.verification.evidence import encode_evidence, examine_untrusted
 from murmura.protocols.verification.messages import Commitment, Committed, Reveal, group_digest
 from murmura.protocols.verification.statements import digest, sign
-from murmura.swarm.averaging.butterfly import part_slices
-from murmura.swarm.averaging.clipping import clipped_mean
 from murmura.swarm.collective.methods.diloco import Fragments, Outer
 from murmura.swarm.collective.replica.inner import Base
 from murmura.swarm.collective.replica.verified import LocalSteps
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import Task
-from murmura.swarm.tensors.wire import bytes_of
+from murmura.swarm.runtime.averaging.butterfly import part_slices
+from murmura.swarm.runtime.averaging.clipping import clipped_mean
+from murmura.swarm.runtime.tensors.wire import bytes_of
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import Task
 from testkit.attacks.gradients import Attack, FlippedSteps
 
 ACCUSES: Final = "false_accusation"

@@ -21,7 +21,7 @@ from benchmarks.collective.cases import OTHER_RATES, STEPS, Job, Outcome, run
 from benchmarks.collective.plots import draw
 from benchmarks.collective.report import figures
 from murmura.node.machine.host.limits import processor
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 
 
 def main() -> int:

@@ -11,9 +11,9 @@ import torch
 from benchmarks.collective.population import Population
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, RunSpec, TextSpec, TrainingSpec
-from murmura.swarm.data.legacy.text import read_text
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.inputs.data.legacy.text import read_text
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 
 SEQUENCES: Final = 16
 """Per step, over all peers; each of CONTEXT tokens."""

@@ -15,11 +15,11 @@ from torch import Tensor
 from murmura.protocols.collective.fragments import Schedule, cut
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
-from murmura.swarm.averaging.butterfly import part_slices
-from murmura.swarm.averaging.codecs import CODECS, Codec, codec_of_means
 from murmura.swarm.collective.methods.diloco import Fragments, Outer
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import Task
+from murmura.swarm.runtime.averaging.butterfly import part_slices
+from murmura.swarm.runtime.averaging.codecs import CODECS, Codec, codec_of_means
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import Task
 
 
 @dataclass(slots=True)

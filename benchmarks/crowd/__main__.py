@@ -19,7 +19,7 @@ import torch
 from benchmarks.bounds import measured_outside
 from benchmarks.crowd import links, recipes
 from benchmarks.workers import processor
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.virtual import crowd as members
 
 AT_LEAST: Final = {

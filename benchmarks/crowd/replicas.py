@@ -16,12 +16,12 @@ from murmura.protocols.collective.settings import CollectiveSpec, budget_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.optimizer import MuonSpec
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.hosting.flat import FlatLayout
-from murmura.swarm.hosting.muon import FlatMuon
-from murmura.swarm.hosting.schedule import learning_rate
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
-from murmura.swarm.models import byte_transformer
+from murmura.swarm.inputs.models import byte_transformer
+from murmura.swarm.runtime.hosting.flat import FlatLayout
+from murmura.swarm.runtime.hosting.muon import FlatMuon
+from murmura.swarm.runtime.hosting.schedule import learning_rate
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 
 
 def setup_of(run: RunSpec, *, peers: int, batch: int, rounds: int) -> Setup:

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from benchmarks.answers.faqs import facts_of, write_table
 from benchmarks.experts.daemons import BAD, Members
-from murmura.swarm.expert_library.expert import BASE
-from murmura.swarm.expert_library.library import Library
+from murmura.swarm.results.expert_library.expert import BASE
+from murmura.swarm.results.expert_library.library import Library
 
 MODEL: Final = "HuggingFaceTB/SmolLM2-135M-Instruct"
 AT_LEAST: Final = {"routed_correctly": 0.85}

@@ -16,7 +16,7 @@ from murmura.node.machine.control.local import LocalNode
 from murmura.node.machine.host.config import load
 from murmura.node.machine.host.identity import Identity
 from murmura.protocols.routed.card import Card
-from murmura.swarm.expert_library.expert import Key
+from murmura.swarm.results.expert_library.expert import Key
 from murmura.swarm.routed.result import RoutedResult
 from murmura.swarm.routed.store import ExpertStore
 from murmura.swarm.routed.stored import StoredExperts

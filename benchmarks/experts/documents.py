@@ -14,7 +14,7 @@ from torch import Tensor
 from benchmarks.experts.daemons import Members, train_together
 from benchmarks.experts.texts import PROMPT, ROW, row_losses, write_datasets
 from benchmarks.own_data.daemons import murmura
-from murmura.swarm.expert_library.library import Library
+from murmura.swarm.results.expert_library.library import Library
 
 MODEL: Final = "distilbert/distilgpt2"
 AT_LEAST: Final = {"routed_correctly": 0.85, "outputs_differing_before_withdrawal": 1}

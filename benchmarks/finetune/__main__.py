@@ -21,7 +21,7 @@ from benchmarks.affinity import allowed_cores, pin
 from benchmarks.bounds import outside
 from benchmarks.finetune.data import Example, copy_rows
 from benchmarks.workers import processor
-from murmura.swarm.hosting.threads import load_torch
+from murmura.swarm.runtime.hosting.threads import load_torch
 
 TRAIN_ROWS: Final = 128
 TEST_ROWS: Final = 48

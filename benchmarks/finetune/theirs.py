@@ -15,10 +15,10 @@ from trl import SFTConfig, SFTTrainer
 
 from benchmarks.finetune.data import Example
 from murmura.protocols.run import AdamWSpec, HuggingFaceSpec, RunSpec
-from murmura.swarm.data.corpus.order import sample_at
-from murmura.swarm.hosting.schedule import learning_rate
-from murmura.swarm.huggingface.causal_lm import PREFIX
-from murmura.swarm.kinds.models.registry import build_stage
+from murmura.swarm.inputs.data.corpus.order import sample_at
+from murmura.swarm.inputs.huggingface.causal_lm import PREFIX
+from murmura.swarm.inputs.kinds.models.registry import build_stage
+from murmura.swarm.runtime.hosting.schedule import learning_rate
 
 LOSS_TYPE: Final = "nll"
 """TRL's only cross-entropy loss: `chunked_nll` is an alias, and `dft` is another objective."""

@@ -30,8 +30,8 @@ from benchmarks.generate.drafts import measure_drafts
 from benchmarks.generate.home import measure_home
 from benchmarks.real_models.models import model_folder
 from murmura.node.machine.control.local import LocalNode
-from murmura.swarm.huggingface.language_model import language_model
-from murmura.swarm.inference.model import LanguageModel
+from murmura.swarm.inputs.huggingface.language_model import language_model
+from murmura.swarm.inputs.inference.model import LanguageModel
 from testkit.llama_cpp import gguf_perplexity_ratio
 from testkit.processes.links import open_links
 

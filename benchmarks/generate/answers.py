@@ -12,9 +12,9 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
-from murmura.swarm.inference.completion import Completion
-from murmura.swarm.inference.model import LanguageModel, Session
-from murmura.swarm.inference.sampling import Sampling
+from murmura.swarm.inputs.inference.completion import Completion
+from murmura.swarm.inputs.inference.model import LanguageModel, Session
+from murmura.swarm.inputs.inference.sampling import Sampling
 
 TOKENS: Final = 128
 _QUESTION: Final = "Write a long story about a flock of starlings."

@@ -10,12 +10,12 @@ from typing import Any, Final, cast
 from benchmarks.generate.answers import Baseline
 from benchmarks.generate.daemons import STAGES, WAIT_S, finished_run, run_file, stages_at
 from murmura.node.commands.results.draft import with_draft
-from murmura.swarm.data.examples.example import Message
-from murmura.swarm.huggingface.language_model import template_renderer
-from murmura.swarm.inference.completion import Completion, chat_prompt
-from murmura.swarm.inference.drafting import DraftedSession
-from murmura.swarm.inference.model import LanguageModel
-from murmura.swarm.inference.sampling import Sampling
+from murmura.swarm.inputs.data.examples.example import Message
+from murmura.swarm.inputs.huggingface.language_model import template_renderer
+from murmura.swarm.inputs.inference.completion import Completion, chat_prompt
+from murmura.swarm.inputs.inference.drafting import DraftedSession
+from murmura.swarm.inputs.inference.model import LanguageModel
+from murmura.swarm.inputs.inference.sampling import Sampling
 
 _TOKENS: Final = 44
 _QUESTIONS: Final = (

@@ -21,7 +21,7 @@ from benchmarks.gossip.plots import draw
 from benchmarks.gossip.report import all_cases, with_liars
 from benchmarks.gossip.swarm import Curve
 from murmura.node.machine.host.limits import processor
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 
 
 def main() -> int:

@@ -14,10 +14,10 @@ from benchmarks.gossip.population import Population, Training
 from benchmarks.gossip.swarm import Curve, Swarm
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import MlpSpec
-from murmura.swarm.data.digits import read_digits
-from murmura.swarm.data.images import read_images
-from murmura.swarm.data.partition import Kind, partition
-from murmura.swarm.data.samples import Split, standardised
+from murmura.swarm.inputs.data.digits import read_digits
+from murmura.swarm.inputs.data.images import read_images
+from murmura.swarm.inputs.data.partition import Kind, partition
+from murmura.swarm.inputs.data.samples import Split, standardised
 
 PEERS: Final = 50
 ROUNDS: Final = 200

@@ -21,7 +21,7 @@ from murmura.node.commands.demo.scenarios.gossip.simulated import Course, Events
 from murmura.node.commands.demo.screen import open_screen
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.gossip.settings import GossipSpec
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.task import open_task
 
 SEEDS: Final = 20
 DEVIATIONS: Final = 3.0

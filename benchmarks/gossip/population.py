@@ -1,6 +1,6 @@
 """Many small models in one tensor, trained and tested in batches.
 
-The arithmetic matches `swarm.models.mlp` and torch's SGD; see tests/benchmarks/test_gossip.py.
+The arithmetic matches `swarm.inputs.models.mlp` and torch's SGD; see tests/benchmarks/test_gossip.py.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from murmura.protocols.run import MlpSpec
-from murmura.swarm.data.samples import Samples, Split
 from murmura.swarm.gossip.table import Table
-from murmura.swarm.models.classifier_sizes import SampleShape
-from murmura.swarm.models.mlp import build
+from murmura.swarm.inputs.data.samples import Samples, Split
+from murmura.swarm.inputs.models.classifier_sizes import SampleShape
+from murmura.swarm.inputs.models.mlp import build
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

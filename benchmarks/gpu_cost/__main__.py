@@ -19,7 +19,7 @@ from benchmarks.bounds import Record, judge, report_and_exit
 from benchmarks.gpu_cost.jobs import JOBS
 from benchmarks.gpu_cost.steps import Figures
 from benchmarks.gpu_cost.trial import traces
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.devices.costs import CARDS
 
 AT_LEAST: Final = {"lora_speed_to_trl": 1.3, "qlora_speed_to_trl": 1.6}

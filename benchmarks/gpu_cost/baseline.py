@@ -12,9 +12,9 @@ from torch import nn
 from benchmarks.gpu_cost.steps import Figures
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import HuggingFaceSpec
-from murmura.swarm.data.sequences import IGNORED
-from murmura.swarm.huggingface.meta import meta_parameters
-from murmura.swarm.huggingface.quantization import BLOCK
+from murmura.swarm.inputs.data.sequences import IGNORED
+from murmura.swarm.inputs.huggingface.meta import meta_parameters
+from murmura.swarm.inputs.huggingface.quantization import BLOCK
 from testkit.devices.costs import Card
 from testkit.devices.simulated import CARD
 from testkit.devices.tracer import Tracer, patched, tracing

@@ -56,7 +56,7 @@ JOBS: Final = {
     "stage_dpo": Job(_QWEN, 3000, 25, 150, _STAGES, _32B, has_pairs=True),
     "mixture": Job("Qwen/Qwen3-30B-A3B", 10000, 25, 150, _STAGES),
 }
-UNHASHED: Final = {"murmura.swarm.model_files.folder.hashed_file": _hashed}
+UNHASHED: Final = {"murmura.swarm.inputs.model_files.folder.hashed_file": _hashed}
 _TEMPLATE_FILE: Final = "chat_template.jinja"
 _TEMPLATE: Final = (
     "{% for m in messages %}<|im_start|>{{ m.role }}\n{{ m.content }}<|im_end|>\n{% endfor %}"

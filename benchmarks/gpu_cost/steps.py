@@ -16,19 +16,19 @@ from benchmarks.gpu_cost.jobs import UNHASHED
 from murmura.node.machine.host.config import NodeConfig
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.data.sequences import PADDING
-from murmura.swarm.hosting.device import precision
-from murmura.swarm.huggingface.frozen import FrozenWeight, freeze
-from murmura.swarm.huggingface.language_model import CachedSession
-from murmura.swarm.huggingface.quantization import BLOCK
-from murmura.swarm.learner.batch import tensors_of
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.reading import read_together
-from murmura.swarm.learner.task import Task, open_task
+from murmura.swarm.inputs.data.sequences import PADDING
+from murmura.swarm.inputs.huggingface.frozen import FrozenWeight, freeze
+from murmura.swarm.inputs.huggingface.language_model import CachedSession
+from murmura.swarm.inputs.huggingface.quantization import BLOCK
 from murmura.swarm.pipeline.stage.model import open_stage
 from murmura.swarm.pipeline.trainer.data import load_dataset
-from murmura.swarm.planning.sample_cost import mean_tokens
-from murmura.swarm.preferences.loss import apart
+from murmura.swarm.runtime.hosting.device import precision
+from murmura.swarm.runtime.planning.sample_cost import mean_tokens
+from murmura.swarm.training.learner.batch import tensors_of
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.reading import read_together
+from murmura.swarm.training.learner.task import Task, open_task
+from murmura.swarm.training.preferences.loss import apart
 from testkit.devices.costs import Card
 from testkit.devices.simulated import CARD, NAME
 from testkit.devices.tracer import Tracer, patched, tracing
@@ -133,10 +133,10 @@ def _without_weights(run: RunSpec, card: Card) -> Iterator[Tracer]:
         return torch.empty(weights._shapes[name], dtype=dtype)
 
     replacements = {
-        "murmura.swarm.huggingface.weights.Weights.__getitem__": unread,
-        "murmura.swarm.huggingface.weights.freeze": _unquantized,
-        "murmura.swarm.huggingface.adapters.fill_uniform": lambda *_, **__: None,
-        "murmura.swarm.huggingface.cutting.check_cut": lambda folder: None,
+        "murmura.swarm.inputs.huggingface.weights.Weights.__getitem__": unread,
+        "murmura.swarm.inputs.huggingface.weights.freeze": _unquantized,
+        "murmura.swarm.inputs.huggingface.adapters.fill_uniform": lambda *_, **__: None,
+        "murmura.swarm.inputs.huggingface.cutting.check_cut": lambda folder: None,
         "murmura.swarm.pipeline.stage.model.find_device": lambda wanted: NAME,
     }
     with patched(replacements | UNHASHED), tracing(card) as tracer:

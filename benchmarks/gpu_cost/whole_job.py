@@ -11,7 +11,7 @@ from murmura.node.stored.forecast.job import job_seconds
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import HuggingFaceSpec
-from murmura.swarm.models.footprint import trained_parameters
+from murmura.swarm.inputs.models.footprint import trained_parameters
 from murmura.swarm.pipeline.planning.timing import step_time
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 from testkit.devices.costs import Card

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.machine.control.local import MURMURA, LocalNode
-from murmura.swarm.huggingface.hub import download
+from murmura.swarm.inputs.huggingface.hub import download
 from testkit.fakes import local_hub
 
 _MODEL: Final = "HuggingFaceTB/SmolLM2-135M-Instruct"

@@ -19,7 +19,7 @@ from benchmarks.memory.serving import measure_prompts, measure_tuned
 from benchmarks.memory.watching import GB
 from murmura.node.commands.create.hub import model_on_disk
 from murmura.node.machine.host.limits import processor
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 
 BOUNDS: Final = {
     "lora_peak_gb": 5.5,

@@ -9,9 +9,9 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from murmura.swarm.huggingface.causal_lm import skeleton
-from murmura.swarm.state.tensor_file import write_safetensors
-from murmura.swarm.tensors.wire import spec_of
+from murmura.swarm.inputs.huggingface.causal_lm import skeleton
+from murmura.swarm.runtime.state.tensor_file import write_safetensors
+from murmura.swarm.runtime.tensors.wire import spec_of
 
 LLAMA_8B: Final = {
     "vocab_size": 128_256,

@@ -19,7 +19,7 @@ from benchmarks.methods.comparison import QUICK, THOROUGH, Comparison
 from benchmarks.methods.journal import Journal
 from benchmarks.scaling.runs import SHAKESPEARE, SMALL
 from murmura.node.machine.host.limits import processor
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.virtual import churn as crowd
 from testkit.virtual.runs import new_file, parsed
 

@@ -15,8 +15,8 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.ids import PeerID
 from murmura.swarm.collective.assembly import choose_parts
 from murmura.swarm.collective.replica.history import History
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.virtual.runs import edited, parsed
 
 

@@ -15,8 +15,8 @@ import torch
 from benchmarks.mixtures.inputs import mixture, new_draft
 from murmura.node.commands.create.architecture import Llama
 from murmura.node.commands.create.choices import Choices
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 
 _MODEL: Final = mixture(width=256, layers=4, experts=64)
 _EXPERT_PARAMETERS: Final = _MODEL.layers * _MODEL.experts * 3 * _MODEL.width * _MODEL.hidden

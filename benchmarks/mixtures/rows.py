@@ -25,9 +25,9 @@ from murmura.moe.trunk.layer_trainer import LayerTrainer
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.moe.settings import MoeSpec, grids_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.calls import Answer, Incoming
-from murmura.swarm.huggingface.causal_lm import PREFIX
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.inputs.huggingface.causal_lm import PREFIX
+from murmura.swarm.runtime.calls import Answer, Incoming
+from murmura.swarm.training.learner.task import open_task
 from testkit.contract.runs import command
 from testkit.moe.huggingface.team import Team
 from testkit.moe.nodes import PATIENT, in_thread, nodes, until_known

@@ -10,7 +10,7 @@ import torch
 from torch import Tensor
 
 from murmura.node.commands.cli import main
-from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.runtime.hosting.module import HostedModule
 
 _APPLY: Final = HostedModule.apply
 

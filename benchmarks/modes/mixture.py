@@ -20,8 +20,8 @@ from benchmarks.modes.training import (
     write_run,
 )
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.kinds.opening import open_text
-from murmura.swarm.learner.task import TextTask
+from murmura.swarm.inputs.kinds.opening import open_text
+from murmura.swarm.training.learner.task import TextTask
 
 _MIXTURE: Final = ("--size", "1.5M", "--moe", "16")
 _HOSTS: Final = 3

@@ -10,10 +10,10 @@ from typing import Final
 import torch
 
 from benchmarks.moe.trainers import Condition, Outcome, Run, Sizes
-from murmura.swarm.data.digits import read_digits
-from murmura.swarm.data.images import Images, read_images
-from murmura.swarm.data.partition import held_out_split
-from murmura.swarm.data.samples import standardised
+from murmura.swarm.inputs.data.digits import read_digits
+from murmura.swarm.inputs.data.images import Images, read_images
+from murmura.swarm.inputs.data.partition import held_out_split
+from murmura.swarm.inputs.data.samples import standardised
 
 MODELS: Final = (64, 16, 0)
 """Experts of each layer; 0 is the dense network. The slowest first."""

@@ -25,8 +25,8 @@ from murmura.moe.calls.server import Expert, build_expert
 from murmura.moe.trunk.layer import RemoteMixtureOfExperts
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.run import AdamWSpec
-from murmura.swarm.data.samples import Samples, Split
-from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.inputs.data.samples import Samples, Split
+from murmura.swarm.runtime.hosting.module import HostedModule
 
 ADAM: Final = AdamWSpec(beta2=0.99, weight_decay=0.0)
 NOISE: Final = 0.2

@@ -15,7 +15,7 @@ from safetensors.torch import load_file
 from benchmarks.affinity import allowed_cores
 from benchmarks.multi_device.results import Parameters, Together, difference, sent_bytes
 from murmura.node.machine.control.local import MURMURA, LocalNode
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.legacy.text import read_text
 
 _TIMEOUT_S: Final = 900.0
 _RUN: Final = """\

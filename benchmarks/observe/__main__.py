@@ -27,7 +27,7 @@ from benchmarks.observe.browser import page_first_paint_ms
 from benchmarks.observe.onlookers import ANSWER_S, Onlookers, get
 from benchmarks.workers import cpu_seconds_of, processor
 from murmura.node.machine.control.local import MURMURA, LocalNode, stop_all
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.legacy.text import read_text
 
 AT_MOST: Final[dict[str, float]] = {
     "observe_cpu_share": 0.01,

@@ -25,8 +25,8 @@ from benchmarks.byzantine.cases import (
 from benchmarks.papers.byte_model import MODEL, VALIDATION_SEQUENCES, text_spec
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import AdamWSpec, RunSpec, SecuritySpec, TrainingSpec
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.attacks import gradients
 
 ROUNDS: Final = 100

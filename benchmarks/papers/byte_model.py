@@ -7,7 +7,7 @@ from typing import Final
 
 from benchmarks.scaling.runs import PYTHON_SOURCE
 from murmura.protocols.run import ByteTransformerSpec, TextSpec
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.legacy.text import read_text
 
 MODEL: Final = ByteTransformerSpec(layers=2, width=32, heads=2, context=32)
 VALIDATION_SEQUENCES: Final = 512

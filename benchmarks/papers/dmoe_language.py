@@ -27,9 +27,9 @@ from murmura.moe.trunk.model import build_feed_forward
 from murmura.moe.trunk.task import MoeTask
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import RunSpec, TrainingSpec
-from murmura.swarm.hosting.schedule import learning_rate
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.runtime.hosting.schedule import learning_rate
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 
 _MIXTURE: Final = MoeSpec(grid=(2, 4), k=2, hidden=2 * MODEL.width)
 CONDITIONS: Final = {"ideal": STILL, "unreliable": STORM}

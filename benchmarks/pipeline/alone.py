@@ -10,7 +10,7 @@ import torch
 
 from benchmarks.workers import answer_line
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 
 
 def main(run_file: str, seconds: float) -> None:

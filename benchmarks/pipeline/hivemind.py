@@ -29,7 +29,7 @@ from benchmarks.workers import answer_line
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.kinds.models.registry import build_stage
+from murmura.swarm.inputs.kinds.models.registry import build_stage
 from murmura.swarm.pipeline.trainer.data import load_dataset
 
 HANDLERS: Final = 2

@@ -17,7 +17,7 @@ from murmura.node.commands.demo.scenarios.pipeline.accounts import Accounts, aud
 from murmura.node.machine.control.local import LocalNode
 from murmura.node.machine.host.limits import usage_of
 from murmura.swarm.pipeline.recovery.journal import read_journal
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.processes.pipeline_nodes import USUAL, join, start, step_in
 
 STAGES: Final = 3

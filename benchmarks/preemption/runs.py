@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.legacy.text import read_text
 
 PATTERN: Final = "{stdlib}/*.py"
 STAGES: Final = 3

@@ -22,7 +22,7 @@ from benchmarks.bounds import outside
 from benchmarks.pretraining import daemons, recipe
 from benchmarks.pretraining.corpus import write_shards
 from benchmarks.workers import processor
-from murmura.swarm.huggingface.hub import download, is_hub_name
+from murmura.swarm.inputs.huggingface.hub import download, is_hub_name
 from testkit.fakes.local_hub import published_hashes
 
 AT_LEAST: Final = {"recipe_speedup": 1.5}

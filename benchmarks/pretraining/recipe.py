@@ -17,8 +17,8 @@ from murmura.node.commands.create.architecture import Llama
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.run_file import create_run_file
 from murmura.protocols.run import AdamWSpec, RunSpec, run_from_plain
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 
 _VOCABULARY: Final = 1024
 """With SmolLM2's 49,152 tokens, a model this small would be nearly all embedding."""

@@ -16,10 +16,10 @@ from benchmarks.utilization.emulated import Emulation
 from benchmarks.utilization.records import RECORDS, SAMPLE_S
 from murmura.node.commands.cli import main
 from murmura.swarm.collective.workloads.planned import PlannedWorkload
-from murmura.swarm.data.sequences import PADDING
-from murmura.swarm.learner.batch import Batch
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import TextTask
+from murmura.swarm.inputs.data.sequences import PADDING
+from murmura.swarm.training.learner.batch import Batch
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import TextTask
 
 
 def trace(file: Path) -> None:

@@ -6,7 +6,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from murmura.swarm.model_files.extra import quietly
+from murmura.swarm.inputs.model_files.extra import quietly
 from testkit.catalogue.checkpoint import Checkpoint
 from testkit.catalogue.creating import creator
 from testkit.catalogue.models import CATALOGUE

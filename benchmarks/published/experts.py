@@ -14,8 +14,8 @@ import torch
 from torch import Tensor, nn
 
 from murmura.protocols.run.model import LoraSpec
-from murmura.swarm.huggingface.adapters import add_adapters, linear_layers
-from murmura.swarm.huggingface.causal_lm import build_whole
+from murmura.swarm.inputs.huggingface.adapters import add_adapters, linear_layers
+from murmura.swarm.inputs.huggingface.causal_lm import build_whole
 from testkit.swarm.huggingface.experts import use_library_experts
 
 _TURNS: Final = 5

@@ -17,8 +17,8 @@ from benchmarks.home_pipeline.team import wait
 from benchmarks.loopback import Members, create_run
 from benchmarks.real_models.models import model_folder
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.huggingface.adapters import save_adapters
-from murmura.swarm.huggingface.causal_lm import PREFIX
+from murmura.swarm.inputs.huggingface.adapters import save_adapters
+from murmura.swarm.inputs.huggingface.causal_lm import PREFIX
 from murmura.swarm.pipeline.reference import train_reference
 from murmura.swarm.pipeline.trainer.data import load_dataset
 

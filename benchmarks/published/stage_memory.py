@@ -19,12 +19,12 @@ from benchmarks.loopback import create_run
 from benchmarks.memory.watching import peak_bytes
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.swarm.huggingface.quantization import bitsandbytes
+from murmura.swarm.inputs.huggingface.quantization import bitsandbytes
 from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.pipeline.stage.model import open_stage
 from murmura.swarm.pipeline.stage.parts import parameter_specs
-from murmura.swarm.state.snapshot import Packed
-from murmura.swarm.system.readings import resident_bytes
+from murmura.swarm.runtime.state.snapshot import Packed
+from murmura.swarm.runtime.system.readings import resident_bytes
 
 _SETTINGS: Final = ("--lora 4 --context 64", "--lora 16 --context 512")
 

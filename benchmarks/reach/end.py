@@ -19,7 +19,7 @@ from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.ports import Stream, StreamClosedError
 from murmura.protocols.replies import Hello
 from murmura.protocols.run.public import RUN_SERVICE
-from murmura.swarm.calls import Caller
+from murmura.swarm.runtime.calls import Caller
 
 TAKE: Final = "/benchmark/take/1"
 PIECE_BYTES: Final = 1 << 20

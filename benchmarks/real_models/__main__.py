@@ -21,8 +21,8 @@ import click
 
 from benchmarks.workers import processor
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.threads import load_torch
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.hosting.threads import load_torch
+from murmura.swarm.runtime.system.calls import usable_cores
 
 TEXT: Final = Path(__file__).resolve().parents[2] / "swarm"
 CASES: Final = ("pipeline", "collective", "adapters")
@@ -87,7 +87,7 @@ def pipeline(folder: Path, model: Path, text: Path, steps: int, *, rank: int = 0
     """Train three stages in three daemons, then the same in this process, and compare."""
     from benchmarks.real_models.nodes import planned, train, write_run
     from murmura.node.stored.run_file.reading import read_run_file
-    from murmura.swarm.huggingface.network import build_whole
+    from murmura.swarm.inputs.huggingface.network import build_whole
     from murmura.swarm.pipeline.reference import (
         held_out_loss,
         parameter_difference,
@@ -133,8 +133,8 @@ def collective(
     """Train the whole model on two nodes, which average once in the middle and once at the end."""
     from benchmarks.real_models.nodes import planned, train, write_run
     from murmura.node.stored.run_file.reading import read_run_file
-    from murmura.swarm.huggingface.network import build_whole
-    from murmura.swarm.learner.task import open_task
+    from murmura.swarm.inputs.huggingface.network import build_whole
+    from murmura.swarm.training.learner.task import open_task
 
     local = max(1, steps // 2)
     values = {
@@ -167,8 +167,8 @@ def collective(
 
 def mean_length(run: RunSpec) -> float:
     """Return the mean number of tokens in a training sequence. The context is only their maximum."""
-    from murmura.swarm.data.corpus.split import Corpus
-    from murmura.swarm.kinds.opening import open_text
+    from murmura.swarm.inputs.data.corpus.split import Corpus
+    from murmura.swarm.inputs.kinds.opening import open_text
 
     corpus = open_text(run)
     assert isinstance(corpus, Corpus)

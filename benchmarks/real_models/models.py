@@ -11,8 +11,8 @@ from typing import Final
 from safetensors.torch import load_file, save_file
 
 from murmura.node.commands.create.hub import model_on_disk
-from murmura.swarm.huggingface.gguf import unpack_gguf
-from murmura.swarm.model_files.folder import (
+from murmura.swarm.inputs.huggingface.gguf import unpack_gguf
+from murmura.swarm.inputs.model_files.folder import (
     CONFIG,
     GGUF_SUFFIX,
     read_json,

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from benchmarks.rebalancing.swarm import Outcome, Swarm
 from benchmarks.rebalancing.traces import drawn, read
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 
 _STAGES: Final = 32
 _HOURS: Final = 32.0

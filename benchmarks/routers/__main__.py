@@ -23,7 +23,7 @@ from benchmarks.routers.trial import Outcome, train
 from benchmarks.scaling.runs import SHAKESPEARE
 from murmura.node.machine.host.limits import processor
 from murmura.protocols.run import RunSpec, run_from_plain
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.legacy.text import read_text
 
 ROUTERS: Final[Mapping[str, Mapping[str, str]]] = {
     "top-k": {},

@@ -19,9 +19,9 @@ from murmura.moe.trunk.task import MoeTask
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
-from murmura.swarm.hosting.schedule import learning_rate
-from murmura.swarm.kinds.opening import open_text
-from murmura.swarm.learner.learner import Learner
+from murmura.swarm.inputs.kinds.opening import open_text
+from murmura.swarm.runtime.hosting.schedule import learning_rate
+from murmura.swarm.training.learner.learner import Learner
 
 
 @dataclass(frozen=True, slots=True)

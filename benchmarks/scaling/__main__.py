@@ -14,7 +14,7 @@ from benchmarks.scaling.baseline import in_threads
 from benchmarks.scaling.figures import Figures
 from benchmarks.scaling.runs import PYTHON_SOURCE, SHAKESPEARE
 from benchmarks.scaling.trials import Trials
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 
 BOUNDS: Final = {
     "speedup_2_daemons": 1.5,

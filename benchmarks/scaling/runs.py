@@ -21,7 +21,7 @@ _LORA_TOKENS: Final = 384 * 32
 
 def lora_file(data: Path) -> str:
     """Return the file of a short LoRA run. Downloads its base model."""
-    from murmura.swarm.huggingface.hub import download
+    from murmura.swarm.inputs.huggingface.hub import download
 
     choices = {"model": str(download(_LORA_MODEL)), "rank": 16, "context": 32}
     return new_file(data, {"evaluation_samples": 64}, tokens=_LORA_TOKENS, **choices)

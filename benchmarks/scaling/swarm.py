@@ -36,11 +36,11 @@ from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.core import Received, Send
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
-from murmura.swarm.averaging.codecs import CODECS
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.runtime.averaging.codecs import CODECS
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 
 
 @dataclass(slots=True)

@@ -22,8 +22,8 @@ from benchmarks.scaling.swarm import Outcome, VirtualSwarm
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 
 
 class Trials:

@@ -25,7 +25,7 @@ from murmura.node.errors import NodeError
 from murmura.node.machine.control.local import MURMURA
 from murmura.node.stored.runs import stored_runs
 from murmura.protocols.run import ExamplesSpec
-from murmura.swarm.model_files.folder import ADAPTER_CONFIG
+from murmura.swarm.inputs.model_files.folder import ADAPTER_CONFIG
 
 AT_LEAST: Final = {
     "default_speed_to_trl": 1.3,

@@ -18,8 +18,8 @@ from trl import DPOConfig, DPOTrainer
 from benchmarks.tasks.rows import Row
 from benchmarks.tasks.scoring import example
 from murmura.protocols.run import AdamWSpec, RunSpec
-from murmura.swarm.data.corpus.split import as_corpus
-from murmura.swarm.learner.task import Task, open_task
+from murmura.swarm.inputs.data.corpus.split import as_corpus
+from murmura.swarm.training.learner.task import Task, open_task
 
 
 def train(run: RunSpec, rows: Sequence[Row], output: Path) -> None:

@@ -23,7 +23,7 @@ from benchmarks.bounds import outside
 from benchmarks.utilization.daemons import Case, measure
 from benchmarks.workers import processor
 from murmura.node.machine.control.local import MURMURA
-from murmura.swarm.huggingface.causal_lm import skeleton
+from murmura.swarm.inputs.huggingface.causal_lm import skeleton
 
 AT_LEAST: Final = {"utilization": 0.95}
 AT_MOST: Final = {

@@ -23,15 +23,15 @@ from torch import Tensor
 from benchmarks.utilization.records import RECORDS, SAMPLE_S, Kind, Record
 from murmura.node.commands.cli import main
 from murmura.protocols.state_calls import STATE_SERVICE
-from murmura.swarm.calls import Caller
 from murmura.swarm.collective.replay import REPLAY_SERVICE
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.learner.batch import Batch
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.learner.task import Evaluation
-from murmura.swarm.state.checkpoint_tensors import Draft
+from murmura.swarm.runtime.calls import Caller
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.checkpoint_tensors import Draft
+from murmura.swarm.training.learner.batch import Batch
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.model import TrainedBatch
+from murmura.swarm.training.learner.task import Evaluation
 
 _OPTIMIZER_S: Final = 0.02
 _LOSS: Final = 5.0

@@ -27,7 +27,7 @@ from benchmarks.week.findings import FAILURES, Findings
 from benchmarks.week.plans import MODES, plan_of, store, stored_seeds
 from benchmarks.week.week import play_events, play_week
 from murmura.node.machine.host.limits import processor
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.world.world import load_modules
 
 

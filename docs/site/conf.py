@@ -11,7 +11,7 @@ project = "Murmura"
 release = murmura.__version__
 root_doc = "docs/index"
 include_patterns = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "docs/**", "deploy/README.md"]
-include_patterns += ["protocols/**README.md", "swarm/data/corpus/README.md"]
+include_patterns += ["protocols/**README.md", "swarm/inputs/data/corpus/README.md"]
 exclude_patterns = [".*", "build", "murmura"]
 extensions = [
     "docs.site.extension",

@@ -19,9 +19,9 @@ from peft import get_peft_model_state_dict
 from safetensors.torch import save_file
 from tqdm import tqdm
 
-from murmura.swarm.expert_library.features import tokens_of
-from murmura.swarm.expert_library.files import open_library
-from murmura.swarm.expert_library.merging import merge_nearest
+from murmura.swarm.results.expert_library.features import tokens_of
+from murmura.swarm.results.expert_library.files import open_library
+from murmura.swarm.results.expert_library.merging import merge_nearest
 
 
 def distil(library, samples, steps=400, rate=2e-3):

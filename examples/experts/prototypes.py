@@ -10,7 +10,7 @@ features are pixels, not a meta-trained network's, and the members are simulated
 import torch
 from sklearn.datasets import load_digits
 
-from murmura.swarm.expert_library.expert import Key
+from murmura.swarm.results.expert_library.expert import Key
 
 
 def teach(x, y):

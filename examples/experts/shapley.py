@@ -13,9 +13,9 @@ from pathlib import Path
 import torch
 import torch.nn.functional as F
 
-from murmura.swarm.expert_library.expert import BASE
-from murmura.swarm.expert_library.features import tokens_of
-from murmura.swarm.expert_library.files import open_library
+from murmura.swarm.results.expert_library.expert import BASE
+from murmura.swarm.results.expert_library.features import tokens_of
+from murmura.swarm.results.expert_library.files import open_library
 
 
 def shapley_values(gains):

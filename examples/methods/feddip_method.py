@@ -7,7 +7,7 @@ incremental regularization, and local steps and traffic stay dense. Only the res
 import torch
 
 import murmura
-from murmura.swarm.hosting.finite import require_finite
+from murmura.swarm.runtime.hosting.finite import require_finite
 
 
 class FedDIP(murmura.OuterMethod):

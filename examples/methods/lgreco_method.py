@@ -17,7 +17,7 @@ import torch.nn.functional as F
 import murmura
 from murmura.protocols.frames import TensorSpec
 from murmura.swarm.collective.methods.diloco import Outer
-from murmura.swarm.tensors.wire import bytes_of, from_wire, to_wire
+from murmura.swarm.runtime.tensors.wire import bytes_of, from_wire, to_wire
 
 BLOCK = 128
 WIDTHS = range(2, 9)

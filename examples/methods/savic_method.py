@@ -7,7 +7,7 @@ from fresh gradients, and is relative to its own mean. Use it with the `sgd` opt
 import torch
 
 import murmura
-from murmura.swarm.hosting.finite import require_finite
+from murmura.swarm.runtime.hosting.finite import require_finite
 
 
 class Savic(murmura.OuterMethod):

@@ -15,10 +15,10 @@ import torch.nn.functional as F
 import murmura
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
-from murmura.swarm.averaging.codecs import CODECS
-from murmura.swarm.hosting.flat import zeros_like
-from murmura.swarm.hosting.progress import advance
-from murmura.swarm.tensors.wire import from_wire, to_wire
+from murmura.swarm.runtime.averaging.codecs import CODECS
+from murmura.swarm.runtime.hosting.flat import zeros_like
+from murmura.swarm.runtime.hosting.progress import advance
+from murmura.swarm.runtime.tensors.wire import from_wire, to_wire
 
 BLOCK = 4096
 # The paper keeps 64 values and decays by 0.95, over thousands of rounds. These suit a hundred.

@@ -12,7 +12,7 @@ import torch
 from murmura.moe.huggingface.expert_pass import ExpertPass
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.layer_calls import TICKET_MAX
-from murmura.swarm.hosting.device import free_bytes
+from murmura.swarm.runtime.hosting.device import free_bytes
 
 _SHARE: Final = 1 / 6
 """Of the spare memory, which experts and the trunk's activations need too."""

@@ -23,11 +23,11 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.dispatch import ELSEWHERE, Absent, kind_of
 from murmura.protocols.moe.layer_calls import LayerCall, LayerReply
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.swarm.calls import CALL_FAILURES, CallError, Refusal, WireTensor
-from murmura.swarm.calls.rpc import Response
-from murmura.swarm.hosting.errors import NonFiniteError
-from murmura.swarm.hosting.memory import is_device_full
-from murmura.swarm.resources import Resources
+from murmura.swarm.runtime.calls import CALL_FAILURES, CallError, Refusal, WireTensor
+from murmura.swarm.runtime.calls.rpc import Response
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
+from murmura.swarm.runtime.hosting.memory import is_device_full
+from murmura.swarm.runtime.resources import Resources
 
 log = logging.getLogger(__name__)
 

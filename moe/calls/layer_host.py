@@ -26,13 +26,13 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.layer_calls import LayerCall, LayerReply, Microbatch
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.errors import StepInterruptedError
-from murmura.swarm.hosting.memory import is_device_full
-from murmura.swarm.hosting.module import GRADIENT_MAX, HostedModule
-from murmura.swarm.hosting.schedule import learning_rate
+from murmura.swarm.runtime.calls import Answer, Incoming, Refusal, WireTensor
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.errors import StepInterruptedError
+from murmura.swarm.runtime.hosting.memory import is_device_full
+from murmura.swarm.runtime.hosting.module import GRADIENT_MAX, HostedModule
+from murmura.swarm.runtime.hosting.schedule import learning_rate
 
 log = logging.getLogger(__name__)
 

@@ -12,9 +12,9 @@ from murmura.moe.calls.samples import Sample, Samples, Source, choose_rows
 from murmura.moe.huggingface.rows import Result, RowCodec, Rows
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.moe.layer_calls import SKIPPED, LayerCall, LayerReply
-from murmura.swarm.calls import WireTensor
-from murmura.swarm.calls.rpc import Response
-from murmura.swarm.hosting.device import send
+from murmura.swarm.runtime.calls import WireTensor
+from murmura.swarm.runtime.calls.rpc import Response
+from murmura.swarm.runtime.hosting.device import send
 
 
 @dataclass(frozen=True, slots=True)

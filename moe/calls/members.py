@@ -12,7 +12,7 @@ from murmura.moe.calls.rpcs import MEMBERS
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.result.messages import Message, ResultReport
 from murmura.protocols.moe.safeguard import REPORT_LIFE_S
-from murmura.swarm.calls import CALL_FAILURES, Caller
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller
 
 log = logging.getLogger(__name__)
 

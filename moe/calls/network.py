@@ -29,7 +29,7 @@ from murmura.protocols.moe.messages import Backward, Forward, Message, Output, S
 from murmura.protocols.moe.result.setbacks import SeenVersions
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.moe.view import HostRecord
-from murmura.swarm.calls import (
+from murmura.swarm.runtime.calls import (
     Caller,
     CallError,
     CallTimeoutError,
@@ -37,7 +37,7 @@ from murmura.swarm.calls import (
     Refusal,
     StreamClosedError,
 )
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.tensors.wire import to_wire
 
 log = logging.getLogger(__name__)
 

@@ -24,10 +24,10 @@ from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.moe.view import PrefixView
 from murmura.protocols.ports import Directory
 from murmura.protocols.run import OptimizerSpec, RunSpec
-from murmura.swarm.calls import Caller
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.optimizers import MakeOptimizer
+from murmura.swarm.runtime.calls import Caller
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.optimizers import MakeOptimizer
 
 _SMALL_GRID: Final = 4096
 """Grids with up to this many prefixes are refreshed in full, larger ones only where searched."""

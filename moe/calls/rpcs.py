@@ -12,8 +12,8 @@ from murmura.protocols.moe.checks.accusations import ACCUSATIONS_SERVICE, Accuse
 from murmura.protocols.moe.layer_calls import LAYER_LIMITS, LAYER_SERVICE, LayerCall, LayerReply
 from murmura.protocols.moe.result import messages as result_messages
 from murmura.protocols.schema import encode_for_peers
-from murmura.swarm.calls.rpc import Rpc
-from murmura.swarm.state.rpcs import STATE
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.state.rpcs import STATE
 
 _MESSAGES: Final = Format(messages.decode_message_untrusted, messages.encode_message)
 _RESULTS: Final = Format(result_messages.decode_message_untrusted, result_messages.encode_message)

@@ -18,7 +18,7 @@ from torch import Tensor
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.checks.bound import GradientBound
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.swarm.hosting.finite import norm
+from murmura.swarm.runtime.hosting.finite import norm
 
 ROWS_CHECKED: Final = 16
 _PAUSE_S: Final = 1.0

@@ -1,6 +1,6 @@
 """Serves the `expert` service for this node's experts, on one compute thread.
 
-- Queued requests for one expert are batched across peers, oldest first (`swarm.hosting.compute`).
+- Queued requests for one expert are batched across peers, oldest first (`swarm.runtime.hosting.compute`).
 - Forward is stateless. Backward recomputes it from the inputs in the request, and the optimizer steps
   after each backward batch. Gradient staleness (steps since the forward) is measured and bounded.
 - Peers cannot corrupt each other's results: a non-finite batch is recomputed request by request.
@@ -37,16 +37,16 @@ from murmura.protocols.moe.messages import (
 )
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.run import OptimizerSpec
-from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.device import release_cache
-from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError
-from murmura.swarm.hosting.finite import norm, require_finite
-from murmura.swarm.hosting.memory import Shortage, is_device_full
-from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.hosting.optimizers import MakeOptimizer
-from murmura.swarm.tensors.wire import from_wire, spec_of, to_wire
+from murmura.swarm.runtime.calls import Answer, Incoming, Refusal, WireTensor
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.device import release_cache
+from murmura.swarm.runtime.hosting.errors import BusyError, ClosedError, NonFiniteError
+from murmura.swarm.runtime.hosting.finite import norm, require_finite
+from murmura.swarm.runtime.hosting.memory import Shortage, is_device_full
+from murmura.swarm.runtime.hosting.module import HostedModule
+from murmura.swarm.runtime.hosting.optimizers import MakeOptimizer
+from murmura.swarm.runtime.tensors.wire import from_wire, spec_of, to_wire
 
 log = logging.getLogger(__name__)
 

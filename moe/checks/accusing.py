@@ -16,8 +16,8 @@ from murmura.protocols.moe.membership import Membership
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.shown import counted, listed
 from murmura.protocols.status.mode import SuspectRow
-from murmura.swarm.calls import Caller, Incoming
 from murmura.swarm.mode import RunContext
+from murmura.swarm.runtime.calls import Caller, Incoming
 
 log = logging.getLogger(__name__)
 

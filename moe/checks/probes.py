@@ -17,8 +17,8 @@ from murmura.moe.huggingface.rows import RowCodec, Rows
 from murmura.protocols.moe.layer_calls import SKIPPED, BackwardPass, LayerCall, Microbatch
 from murmura.protocols.moe.messages import Backward, Forward
 from murmura.protocols.moe.settings import layer_of
-from murmura.swarm.resources import Resources
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.tensors.wire import to_wire
 
 _TIMEOUT_S: Final = 30.0
 _GRADIENT_SCALE: Final = 1e-12

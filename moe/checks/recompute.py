@@ -12,7 +12,7 @@ from torch import Tensor
 
 from murmura.moe.calls.samples import Sample
 from murmura.protocols.moe.checks.standing import Verdict
-from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.runtime.hosting.module import HostedModule
 
 _FAR: Final = 0.15
 """Tolerance relative to the result's norm. A host that computes in bfloat16 is within 0.02, and

@@ -33,10 +33,10 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.checks.standing import CHECK_PAUSE_S, STRIKES, Cause, Standing, Verdict
 from murmura.protocols.moe.placement import TICK_S, Placement
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.swarm.calls import CALL_FAILURES
-from murmura.swarm.hosting.memory import is_device_full
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.transfer import Fetch, FetchError
+from murmura.swarm.runtime.calls import CALL_FAILURES
+from murmura.swarm.runtime.hosting.memory import is_device_full
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.transfer import Fetch, FetchError
 
 log = logging.getLogger(__name__)
 

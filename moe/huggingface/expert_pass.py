@@ -16,9 +16,9 @@ from murmura.moe.huggingface.grouped_experts import apply_experts
 from murmura.moe.huggingface.model import GatedExpert
 from murmura.moe.huggingface.rows import Result, Rows
 from murmura.protocols.moe.layer_calls import SKIPPED
-from murmura.swarm.hosting.device import precision, send
-from murmura.swarm.hosting.finite import require_finite
-from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.runtime.hosting.device import precision, send
+from murmura.swarm.runtime.hosting.finite import require_finite
+from murmura.swarm.runtime.hosting.module import HostedModule
 
 _GRAPH_BYTES: Final = 16 * 1024
 """Autograd's records of one expert, however few its rows."""

@@ -14,7 +14,7 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from murmura.moe.huggingface.model import GatedExpert
-from murmura.swarm.hosting.progress import advance, check_interrupt
+from murmura.swarm.runtime.hosting.progress import advance, check_interrupt
 
 _CPU_ACTIVATIONS_MAX: Final = 8192
 """Per expert. With more, a CPU is faster with one expert at a time than with all their activations."""

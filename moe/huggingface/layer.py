@@ -12,7 +12,7 @@ from torch import Tensor, nn
 from murmura.moe.huggingface.overlap import current_microbatch, waiting
 from murmura.moe.huggingface.rows import Rows
 from murmura.protocols.moe.layer_calls import Microbatch
-from murmura.swarm.calls import WireTensor
+from murmura.swarm.runtime.calls import WireTensor
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,18 +16,18 @@ from torch import Tensor, nn
 from murmura.protocols.moe.settings import layer_of
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.run import HuggingFaceSpec
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting.progress import advance
-from murmura.swarm.huggingface.attention import bound_attention
-from murmura.swarm.huggingface.causal_lm import PREFIX, CausalLm, open_weights, skeleton
-from murmura.swarm.huggingface.drawn import deviation_of
-from murmura.swarm.huggingface.mixture import Balance, has_dense_layers
-from murmura.swarm.huggingface.stored import StoredTensors, reading
-from murmura.swarm.huggingface.weights import fill
-from murmura.swarm.model_files.config import open_config
-from murmura.swarm.model_files.folder import has_weights, weight_files
-from murmura.swarm.models.footprint import UNTUNED_BITS
-from murmura.swarm.models.initial import fill_uniform
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.huggingface.attention import bound_attention
+from murmura.swarm.inputs.huggingface.causal_lm import PREFIX, CausalLm, open_weights, skeleton
+from murmura.swarm.inputs.huggingface.drawn import deviation_of
+from murmura.swarm.inputs.huggingface.mixture import Balance, has_dense_layers
+from murmura.swarm.inputs.huggingface.stored import StoredTensors, reading
+from murmura.swarm.inputs.huggingface.weights import fill
+from murmura.swarm.inputs.model_files.config import open_config
+from murmura.swarm.inputs.model_files.folder import has_weights, weight_files
+from murmura.swarm.inputs.models.footprint import UNTUNED_BITS
+from murmura.swarm.inputs.models.initial import fill_uniform
+from murmura.swarm.runtime.hosting.progress import advance
 
 MATRICES: Final = {"gate_up_proj": ("gate_proj", "up_proj"), "down_proj": ("down_proj",)}
 """An expert's parameters, each with the published matrices that it joins."""

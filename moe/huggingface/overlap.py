@@ -19,9 +19,9 @@ from torch import Tensor, nn
 
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.moe.layer_calls import Microbatch
-from murmura.swarm.hosting.progress import in_current_task
-from murmura.swarm.learner.batch import Batch
-from murmura.swarm.learner.passes import Passes
+from murmura.swarm.runtime.hosting.progress import in_current_task
+from murmura.swarm.training.learner.batch import Batch
+from murmura.swarm.training.learner.passes import Passes
 
 
 class _Lane(threading.local):

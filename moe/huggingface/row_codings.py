@@ -17,11 +17,11 @@ from torch import Tensor
 
 from murmura.protocols.activations import BLOCK, four_bit_specs
 from murmura.protocols.frames import TensorSpec
-from murmura.swarm.averaging.codecs import Int8, Plain
-from murmura.swarm.calls import WireTensor
-from murmura.swarm.hosting.device import send
-from murmura.swarm.tensors import four_bits
-from murmura.swarm.tensors.wire import from_wire, to_wire
+from murmura.swarm.runtime.averaging.codecs import Int8, Plain
+from murmura.swarm.runtime.calls import WireTensor
+from murmura.swarm.runtime.hosting.device import send
+from murmura.swarm.runtime.tensors import four_bits
+from murmura.swarm.runtime.tensors.wire import from_wire, to_wire
 
 _ERROR_STEPS: Final = 255
 """A stated error is a byte, whose largest value stands for the row's whole length."""

@@ -14,9 +14,9 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.moe.layer_calls import SKIPPED, VALUES_MAX, LayerCall
 from murmura.protocols.moe.settings import MoeSpec
-from murmura.swarm.calls import WireTensor
-from murmura.swarm.hosting.device import send
-from murmura.swarm.tensors.wire import check_finite_untrusted, tensor_untrusted, to_wire
+from murmura.swarm.runtime.calls import WireTensor
+from murmura.swarm.runtime.hosting.device import send
+from murmura.swarm.runtime.tensors.wire import check_finite_untrusted, tensor_untrusted, to_wire
 
 _CPU: Final = torch.device("cpu")
 

@@ -8,8 +8,8 @@ from torch import Tensor
 
 from murmura.moe.huggingface.model import MATRICES, experts_path
 from murmura.protocols.moe.uid import ExpertUID, Grid
-from murmura.swarm.hosting.progress import advance
-from murmura.swarm.huggingface.causal_lm import PREFIX
+from murmura.swarm.inputs.huggingface.causal_lm import PREFIX
+from murmura.swarm.runtime.hosting.progress import advance
 
 
 class StackedParameters(Mapping[str, Tensor]):

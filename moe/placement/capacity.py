@@ -9,10 +9,10 @@ from murmura.moe.trunk.measure import experts_in_a_second, rows_per_s
 from murmura.protocols.links import RELAYED_FACTOR
 from murmura.protocols.moe.settings import MoeSpec, sizes_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.device import free_bytes
 from murmura.swarm.mode import RunContext
-from murmura.swarm.system.readings import total_memory_bytes
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.device import free_bytes
+from murmura.swarm.runtime.system.readings import total_memory_bytes
 
 _MEMORY_SHARE: Final = 0.25
 _MEASURED_S: Final = 0.2

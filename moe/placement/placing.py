@@ -87,16 +87,16 @@ from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.moe.view import HostRecord
 from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import OptimizerSpec
-from murmura.swarm.calls import CALL_FAILURES, Caller, CallError, Incoming, Refusal
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.driver import Driver
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.initial import StartMisfitError
-from murmura.swarm.state.part import Part
-from murmura.swarm.state.snapshot import expected_specs
-from murmura.swarm.state.transfer import Fetch, FetchedState, FetchError
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, CallError, Incoming, Refusal
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.driver import Driver
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.initial import StartMisfitError
+from murmura.swarm.runtime.state.part import Part
+from murmura.swarm.runtime.state.snapshot import expected_specs
+from murmura.swarm.runtime.state.transfer import Fetch, FetchedState, FetchError
 
 log = logging.getLogger(__name__)
 

@@ -56,7 +56,7 @@ from murmura.protocols.moe.replicas import (
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
 from murmura.protocols.replies import ErrorCode
-from murmura.swarm.calls import (
+from murmura.swarm.runtime.calls import (
     CALL_FAILURES,
     Answer,
     Caller,
@@ -65,10 +65,10 @@ from murmura.swarm.calls import (
     Refusal,
     WireTensor,
 )
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.errors import NonFiniteError
-from murmura.swarm.state.transfer import FetchedState, FetchError
-from murmura.swarm.tensors.wire import from_wire, to_wire
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
+from murmura.swarm.runtime.state.transfer import FetchedState, FetchError
+from murmura.swarm.runtime.tensors.wire import from_wire, to_wire
 
 log = logging.getLogger(__name__)
 

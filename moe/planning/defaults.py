@@ -9,8 +9,8 @@ from typing import Final
 from murmura.protocols.moe.settings import MoeSpec, expert_hidden
 from murmura.protocols.recipes import recipe_name
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.swarm.planning.sample_cost import token_flops
-from murmura.swarm.planning.tables import Commented, ModeTable, Table, Workload, two_digits
+from murmura.swarm.runtime.planning.sample_cost import token_flops
+from murmura.swarm.runtime.planning.tables import Commented, ModeTable, Table, Workload, two_digits
 
 _BYTE_EXPERTS: Final = 8
 _AVERAGE_EVERY: Final = 8

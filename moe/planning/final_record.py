@@ -14,8 +14,12 @@ from murmura.protocols.model_standing import ModelStanding
 from murmura.protocols.moe.result.messages import FinalModel
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode
-from murmura.swarm.state.checkpoint import Checkpoint, CheckpointManifest, CheckpointRefusedError
-from murmura.swarm.state.final import revision_of
+from murmura.swarm.runtime.state.checkpoint import (
+    Checkpoint,
+    CheckpointManifest,
+    CheckpointRefusedError,
+)
+from murmura.swarm.runtime.state.final import revision_of
 
 FINAL_PART: Final = "final-model"
 

@@ -12,8 +12,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
 from murmura.protocols.run.optimizer import MuonSpec
 from murmura.swarm.gossip.forecast import with_references
-from murmura.swarm.mode_info import Forecast
-from murmura.swarm.models.footprint import (
+from murmura.swarm.inputs.models.footprint import (
     Activations,
     Savings,
     adam_trunk_parameters,
@@ -22,6 +21,7 @@ from murmura.swarm.models.footprint import (
     temporary_bytes,
     whole,
 )
+from murmura.swarm.mode_info import Forecast
 
 _EXPERTS_SHARE: Final = 2 / 3
 """Of the memory that the trunk leaves. The rest is for activations, transfers and exports."""

@@ -13,7 +13,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import TextSpec
 from murmura.protocols.status.moe import MoeSection
 from murmura.swarm.mode_info import FORMAT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
-from murmura.swarm.units import Unit
+from murmura.swarm.runtime.units import Unit
 
 MODE: Final = "moe"
 EXPERT_PREFIX: Final = "expert/"
@@ -39,7 +39,7 @@ def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a trainer would."""
-    from murmura.swarm.kinds.opening import open_text  # loads numpy
+    from murmura.swarm.inputs.kinds.opening import open_text  # loads numpy
 
     text = open_text(run, path=path)
     if run.model.has_tokenizer or not run.data.is_legacy:

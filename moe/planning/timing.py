@@ -16,8 +16,8 @@ from murmura.protocols.gossip.trust import probe_rows, tested_models, tested_ste
 from murmura.protocols.moe.settings import MoeSpec, sizes_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.gossip.timing import Pace
-from murmura.swarm.models.footprint import optimizer_vectors
-from murmura.swarm.planning.estimates import (
+from murmura.swarm.inputs.models.footprint import optimizer_vectors
+from murmura.swarm.runtime.planning.estimates import (
     ASSUMED_ROUND_TRIP_S,
     LOCAL_BYTES_S,
     Estimate,
@@ -25,7 +25,7 @@ from murmura.swarm.planning.estimates import (
     StepLoad,
     StepTime,
 )
-from murmura.swarm.planning.sample_cost import token_flops, work_tokens
+from murmura.swarm.runtime.planning.sample_cost import token_flops, work_tokens
 
 _TRANSPORT_BYTES_S: Final = 480e6
 """What a node sends at most on any link, from `benchmarks.transport` on a 2 GHz Xeon."""

@@ -21,9 +21,9 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.result.agreement import Agreement
 from murmura.protocols.moe.result.messages import FinalModel, FinalName, FinalWanted
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.swarm.export.stored_model import parameters_of
 from murmura.swarm.mode import ExportRefusedError
-from murmura.swarm.tensors.wire import check_finite_untrusted
+from murmura.swarm.results.export.stored_model import parameters_of
+from murmura.swarm.runtime.tensors.wire import check_finite_untrusted
 
 log = logging.getLogger(__name__)
 

@@ -21,15 +21,15 @@ from murmura.protocols.moe.result.setbacks import flaw_of
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.run import RunSpec, StartSpec, start_digest
 from murmura.protocols.schema import encode
-from murmura.swarm.export.stored_model import StoredModel, parameters_of
-from murmura.swarm.export.writing import write_export
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
 from murmura.swarm.mode import ExportRefusedError, RunContext, StageMissingError
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
-from murmura.swarm.state.checkpoint import WHOLE
-from murmura.swarm.state.checkpoint_tensors import write_checkpoint
-from murmura.swarm.state.part import PartFacts
+from murmura.swarm.results.export.stored_model import StoredModel, parameters_of
+from murmura.swarm.results.export.writing import write_export
+from murmura.swarm.runtime.state.checkpoint import WHOLE
+from murmura.swarm.runtime.state.checkpoint_tensors import write_checkpoint
+from murmura.swarm.runtime.state.part import PartFacts
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,12 +20,12 @@ from murmura.moe.result.result_store import ResultStore, hash_of, serialized
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.result.messages import FINAL_SERVICE
 from murmura.protocols.moe.settings import MoeSpec, sizes_of
-from murmura.swarm.files.fetching import FileFetcher
-from murmura.swarm.files.giving import GivenFiles
+from murmura.swarm.inputs.files.fetching import FileFetcher
+from murmura.swarm.inputs.files.giving import GivenFiles
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.chunks import FetchError
-from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.chunks import FetchError
+from murmura.swarm.runtime.state.manifest import MANIFEST_BYTES_MAX
 
 log = logging.getLogger(__name__)
 

@@ -18,14 +18,14 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.swarm.export.stored_model import parameters_of
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
-from murmura.swarm.hosting.module import PARAMETERS
 from murmura.swarm.mode import ExportRefusedError, RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.snapshot import expected_specs
-from murmura.swarm.state.transfer import Fetch, FetchError
+from murmura.swarm.results.export.stored_model import parameters_of
+from murmura.swarm.runtime.hosting.module import PARAMETERS
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.snapshot import expected_specs
+from murmura.swarm.runtime.state.transfer import Fetch, FetchError
 
 _TRIES: Final = 8
 """Attempts per expert, with a DHT lookup between them."""

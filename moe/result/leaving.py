@@ -23,7 +23,7 @@ from murmura.protocols.moe.result.deposit import judge_deposit
 from murmura.protocols.moe.result.messages import Deposit, Deposited
 from murmura.protocols.moe.result.setbacks import named_experts
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.swarm.state.transfer import FetchError
+from murmura.swarm.runtime.state.transfer import FetchError
 
 log = logging.getLogger(__name__)
 

@@ -32,11 +32,11 @@ from murmura.protocols.moe.result.messages import (
 )
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.shown import counted
-from murmura.swarm.answers.stored import stored_answers
-from murmura.swarm.calls import Incoming, Refusal
-from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.mode import NotReadyError, Progress
-from murmura.swarm.state.final import revision_of
+from murmura.swarm.runtime.calls import Incoming, Refusal
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.state.final import revision_of
+from murmura.swarm.training.answers.stored import stored_answers
 
 COMPLETE: Final = (
     "nothing: all batches are trained; it hosts experts for the others, and "

@@ -25,8 +25,8 @@ from murmura.moe.planning.final_record import FINAL_PART, FinalNote, note_of
 from murmura.protocols.moe.result.messages import FinalModel, Notes, Setback
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.swarm.hosting import spool
-from murmura.swarm.state.checkpoint import (
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.state.checkpoint import (
     FOLDER,
     MANIFEST_SUFFIX,
     TENSORS_SUFFIX,
@@ -34,13 +34,13 @@ from murmura.swarm.state.checkpoint import (
     read_manifest,
     stem_of,
 )
-from murmura.swarm.state.checkpoint_tensors import write_checkpoint
-from murmura.swarm.state.files import replacing, write_all
-from murmura.swarm.state.final import revision_of
-from murmura.swarm.state.part import PartFacts
-from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
-from murmura.swarm.state.tensor_file import header_of
-from murmura.swarm.tensors.wire import bytes_of, spec_of
+from murmura.swarm.runtime.state.checkpoint_tensors import write_checkpoint
+from murmura.swarm.runtime.state.files import replacing, write_all
+from murmura.swarm.runtime.state.final import revision_of
+from murmura.swarm.runtime.state.part import PartFacts
+from murmura.swarm.runtime.state.sealed import FileRefusedError, read_sealed, write_sealed
+from murmura.swarm.runtime.state.tensor_file import header_of
+from murmura.swarm.runtime.tensors.wire import bytes_of, spec_of
 
 log = logging.getLogger(__name__)
 

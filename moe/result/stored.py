@@ -32,10 +32,14 @@ from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import Natural, SchemaError, decode, encode
 from murmura.protocols.state_calls import PartName
-from murmura.swarm.export.single_file import ExportError
-from murmura.swarm.export.stored_model import PartsMissingError, StoredModel, load_parameters
-from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, CheckpointRefusedError
-from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
+from murmura.swarm.results.export.single_file import ExportError
+from murmura.swarm.results.export.stored_model import (
+    PartsMissingError,
+    StoredModel,
+    load_parameters,
+)
+from murmura.swarm.runtime.state.checkpoint import FOLDER, Checkpoint, CheckpointRefusedError
+from murmura.swarm.runtime.state.sealed import FileRefusedError, read_sealed, write_sealed
 
 log = logging.getLogger(__name__)
 

@@ -35,12 +35,12 @@ from murmura.protocols.moe.placement import Placement
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.ports import Signer
 from murmura.protocols.schema import SchemaError, Size, decode, encode
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import RunContext
-from murmura.swarm.state.checkpoint import FOLDER, Checkpoint
-from murmura.swarm.state.part import Part, PartFacts
-from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
-from murmura.swarm.state.snapshot import Restore, Snapshot
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.checkpoint import FOLDER, Checkpoint
+from murmura.swarm.runtime.state.part import Part, PartFacts
+from murmura.swarm.runtime.state.sealed import FileRefusedError, read_sealed, write_sealed
+from murmura.swarm.runtime.state.snapshot import Restore, Snapshot
 
 log = logging.getLogger(__name__)
 

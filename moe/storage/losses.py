@@ -11,11 +11,11 @@ import trio
 from murmura.protocols.moe.returning import LEAD_MIN
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.shown import counted
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import CheckpointStore
-from murmura.swarm.state.abandoned import Abandoned
-from murmura.swarm.state.checkpoint import folder_name
-from murmura.swarm.state.part import Part
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.abandoned import Abandoned
+from murmura.swarm.runtime.state.checkpoint import folder_name
+from murmura.swarm.runtime.state.part import Part
 
 log = logging.getLogger(__name__)
 

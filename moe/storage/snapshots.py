@@ -26,9 +26,9 @@ from murmura.protocols.moe.returning import is_outdated
 from murmura.protocols.moe.store import Store, Verdict
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import RunContext
-from murmura.swarm.state.snapshot import Snapshot
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.snapshot import Snapshot
 
 
 class ExpertSnapshots:

@@ -11,11 +11,11 @@ from murmura.moe.trunk.architecture import architecture_of
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.moe.settings import grids_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.state.checkpoint import Checkpoint
-from murmura.swarm.state.initial import StartMisfitError, check_whole
-from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.runtime.hosting.module import HostedModule
+from murmura.swarm.runtime.state.checkpoint import Checkpoint
+from murmura.swarm.runtime.state.initial import StartMisfitError, check_whole
+from murmura.swarm.runtime.state.snapshot import expected_specs
 
 
 def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:

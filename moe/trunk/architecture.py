@@ -14,7 +14,7 @@ from murmura.moe.trunk.model import build_feed_forward, build_remote, expert_par
 from murmura.protocols.moe.settings import MoeSpec, grids_of
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.run import ByteTransformerSpec, HuggingFaceSpec, RunSpec
-from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.inputs.kinds.models.registry import model_kind
 
 LoadExpert: TypeAlias = Callable[[ExpertUID], Mapping[str, Tensor]]
 

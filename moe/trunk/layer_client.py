@@ -21,11 +21,11 @@ from murmura.moe.huggingface.rows import Result, Rows
 from murmura.moe.trunk.layer import LayerStats
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.layer_calls import BackwardPass, LayerCall, Microbatch
-from murmura.swarm.hosting.device import send
-from murmura.swarm.hosting.errors import NonFiniteError, StepInterruptedError
-from murmura.swarm.hosting.finite import largest, largest_of
-from murmura.swarm.hosting.module import GRADIENT_MAX
-from murmura.swarm.hosting.progress import advance, check_interrupt, mark_waiting
+from murmura.swarm.runtime.hosting.device import send
+from murmura.swarm.runtime.hosting.errors import NonFiniteError, StepInterruptedError
+from murmura.swarm.runtime.hosting.finite import largest, largest_of
+from murmura.swarm.runtime.hosting.module import GRADIENT_MAX
+from murmura.swarm.runtime.hosting.progress import advance, check_interrupt, mark_waiting
 
 _RETRY_S: Final = 0.2
 

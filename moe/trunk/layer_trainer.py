@@ -15,10 +15,10 @@ from murmura.moe.trunk.layer import LayerStats
 from murmura.moe.trunk.layer_client import LayerClient
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.swarm.data.sequences import RunText
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.sample import Sample
-from murmura.swarm.learner.task import TextTask
+from murmura.swarm.inputs.data.sequences import RunText
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.sample import Sample
+from murmura.swarm.training.learner.task import TextTask
 
 
 class LayerTrainer:

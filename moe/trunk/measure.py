@@ -11,9 +11,9 @@ import torch
 from murmura.moe.trunk.architecture import architecture_of
 from murmura.protocols.moe.settings import MoeSpec, grids_of, sizes_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.device import find_device
-from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.measuring import Measured, rate
+from murmura.swarm.runtime.hosting.device import find_device
+from murmura.swarm.runtime.hosting.module import HostedModule
+from murmura.swarm.runtime.measuring import Measured, rate
 
 ROWS: Final = 256
 """Rows per call: a few samples' worth, as gates typically send."""

@@ -22,11 +22,11 @@ from murmura.moe.trunk.layer import RemoteMixtureOfExperts, routed_groups
 from murmura.protocols.moe.settings import MoeSpec, layer_of
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.run import ByteTransformerSpec
-from murmura.swarm.models import byte_transformer
-from murmura.swarm.models.byte_transformer import ByteTransformerStage
-from murmura.swarm.models.classifier import build_quietly
-from murmura.swarm.models.cut import cut_of
-from murmura.swarm.models.initial import fill_uniform
+from murmura.swarm.inputs.models import byte_transformer
+from murmura.swarm.inputs.models.byte_transformer import ByteTransformerStage
+from murmura.swarm.inputs.models.classifier import build_quietly
+from murmura.swarm.inputs.models.cut import cut_of
+from murmura.swarm.inputs.models.initial import fill_uniform
 
 
 class FeedForward(nn.Module):

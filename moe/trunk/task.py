@@ -17,11 +17,11 @@ from murmura.moe.trunk.layer import LayerStats
 from murmura.moe.trunk.model import auxiliary_loss, build_remote, mixtures
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
-from murmura.swarm.data.sequences import RunText
-from murmura.swarm.hosting.progress import check_interrupt
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.sample import Sample
-from murmura.swarm.learner.task import Batch, TextTask
+from murmura.swarm.inputs.data.sequences import RunText
+from murmura.swarm.runtime.hosting.progress import check_interrupt
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.sample import Sample
+from murmura.swarm.training.learner.task import Batch, TextTask
 
 log = logging.getLogger(__name__)
 

@@ -24,20 +24,20 @@ from murmura.protocols.moe.result.messages import ResultReport
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run.judging import background_of
 from murmura.protocols.status.moe import MoeSection
-from murmura.swarm.answers.final import whole_run_seconds
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.sequences import RunText
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipHooks, GossipPeer
-from murmura.swarm.hosting.compute import ComputeThread, torch_threads
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.learner.task import Evaluation
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.sequences import RunText
 from murmura.swarm.mode import Progress, RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.initial import InitialState, StartMisfitError
-from murmura.swarm.state.part import Part
-from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.runtime.hosting.compute import ComputeThread, torch_threads
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.initial import InitialState, StartMisfitError
+from murmura.swarm.runtime.state.part import Part
+from murmura.swarm.runtime.state.snapshot import expected_specs
+from murmura.swarm.training.answers.final import whole_run_seconds
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.model import TrainedBatch
+from murmura.swarm.training.learner.task import Evaluation
 from murmura.swarm.whole_model.local_training import LocalTraining
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote

@@ -11,14 +11,14 @@ from murmura.moe.trunk.model import build_local
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec
 from murmura.protocols.schema import SchemaError, decode
-from murmura.swarm.export.single_file import ExportError, check_parameters
+from murmura.swarm.results.export.single_file import ExportError, check_parameters
 
 
 def build_exported(about: Mapping[str, Any], tensors: Mapping[str, Tensor]) -> nn.Module:
     """Build the model that an exported file describes, with its parameters. Raises ExportError.
 
     Args:
-      about, tensors: as `swarm.export.single_file.read_export` returns them.
+      about, tensors: as `swarm.results.export.single_file.read_export` returns them.
     """
     try:
         model = decode(ByteTransformerSpec, about["model"], "model")

@@ -22,7 +22,7 @@ from murmura.protocols.status.mode import ModeSection
 from murmura.protocols.status.node import NodeStatus, named_sections
 from murmura.protocols.status.services import ServiceSection
 from murmura.swarm.mode_info import Metric
-from murmura.swarm.units import Unit
+from murmura.swarm.runtime.units import Unit
 
 _Source = TypeVar("_Source")
 

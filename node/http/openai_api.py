@@ -32,7 +32,7 @@ from murmura.node.http.listener import CONNECTION, CONNECTIONS_MAX, BoundedListe
 from murmura.node.http.server import REQUEST_S, serve_app
 from murmura.node.machine.host.clock import unix_s
 from murmura.protocols.schema import SchemaError
-from murmura.swarm.inference.model import ContextError, LanguageModel, RequestError
+from murmura.swarm.inputs.inference.model import ContextError, LanguageModel, RequestError
 
 log = logging.getLogger(__name__)
 

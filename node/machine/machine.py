@@ -32,9 +32,9 @@ from murmura.protocols.ports import Directory, Host, Signer
 from murmura.protocols.reach import Reach, Way
 from murmura.protocols.replies import Hello
 from murmura.protocols.status.node import HttpStatus
-from murmura.swarm.calls import Caller, Guard, Rates
-from murmura.swarm.calls.pauses import CallPauses
-from murmura.swarm.hosting.progress import TaskProgress
+from murmura.swarm.runtime.calls import Caller, Guard, Rates
+from murmura.swarm.runtime.calls.pauses import CallPauses
+from murmura.swarm.runtime.hosting.progress import TaskProgress
 
 _LONG_TASK_S: Final = 2.0
 

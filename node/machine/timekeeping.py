@@ -14,10 +14,10 @@ from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.public import PublicStatus
 from murmura.protocols.status.services import ClockSection
-from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming
-from murmura.swarm.calls.endpoints import Endpoints
-from murmura.swarm.calls.rpc import Rpc
-from murmura.swarm.public_rpcs import BRIEF, STATUS
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming
+from murmura.swarm.runtime.calls.endpoints import Endpoints
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.public_rpcs import BRIEF, STATUS
 
 log = logging.getLogger(__name__)
 

@@ -19,8 +19,8 @@ from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import shown
-from murmura.swarm.state.checkpoint import FOLDER
-from murmura.swarm.state.final import FINAL
+from murmura.swarm.runtime.state.checkpoint import FOLDER
+from murmura.swarm.runtime.state.final import FINAL
 
 _PREFIX_MIN: Final = 4
 """A shorter word is too likely to be the start of an ID by chance."""

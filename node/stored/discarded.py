@@ -8,7 +8,7 @@ from murmura.node.stored.run.disk import EARLIER
 from murmura.node.stored.runs import amendments_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted
-from murmura.swarm.state.inventory import read_inventory
+from murmura.swarm.runtime.state.inventory import read_inventory
 
 
 def discarded_notice(folder: Path, run: RunSpec) -> str:

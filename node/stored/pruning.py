@@ -18,17 +18,17 @@ from murmura.node.stored.run.siblings import node_folders
 from murmura.node.stored.runs import read_stored
 from murmura.node.stored.summary import summarize
 from murmura.protocols.run import RunSpec
-from murmura.swarm.model_files.cache_folder import QUANTIZED
-from murmura.swarm.state.abandoned import ABANDONED
-from murmura.swarm.state.checkpoint import (
+from murmura.swarm.inputs.model_files.cache_folder import QUANTIZED
+from murmura.swarm.runtime.state.abandoned import ABANDONED
+from murmura.swarm.runtime.state.checkpoint import (
     FOLDER,
     Checkpoint,
     CheckpointRefusedError,
     latest_first,
     verify,
 )
-from murmura.swarm.state.inventory import StoredRun
-from murmura.swarm.state.whole_models import whole_models
+from murmura.swarm.runtime.state.inventory import StoredRun
+from murmura.swarm.runtime.state.whole_models import whole_models
 
 _DOWNLOADS: Final = ("shards", DOWNLOAD)
 

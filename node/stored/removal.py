@@ -22,8 +22,8 @@ from murmura.node.stored.run.last_run import forget_run, last_data_of
 from murmura.node.stored.run_file.file_places import MODEL
 from murmura.node.stored.team.store import Teams
 from murmura.protocols.shown import size_text
-from murmura.swarm.state.checkpoint import Checkpoint
-from murmura.swarm.state.start import FETCHED, checkpoints_for
+from murmura.swarm.runtime.state.checkpoint import Checkpoint
+from murmura.swarm.runtime.state.start import FETCHED, checkpoints_for
 
 
 @contextmanager

@@ -14,8 +14,8 @@ from murmura.node.stored.run.siblings import node_folders
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
-from murmura.swarm.state.inventory import StoredRun, read_inventory
-from murmura.swarm.state.start import AMENDMENTS
+from murmura.swarm.runtime.state.inventory import StoredRun, read_inventory
+from murmura.swarm.runtime.state.start import AMENDMENTS
 
 if TYPE_CHECKING:
     from murmura.node.stored.amendments.store import Store

@@ -17,8 +17,8 @@ from murmura.node.stored.status_view.sections import section_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.status.node import NodeStatus
-from murmura.swarm.answers.stored import read_scored
-from murmura.swarm.state.inventory import StoredRun
+from murmura.swarm.runtime.state.inventory import StoredRun
+from murmura.swarm.training.answers.stored import read_scored
 
 
 def summarize(entry: Entry, status: NodeStatus | None = None) -> dict[str, Any]:

@@ -7,7 +7,7 @@
 
 In a verified run, responses also carry the owner's signature of the whole shard. Otherwise that to a
 ChunkCall may carry a Receipt, which earlier releases ignore. Chunks are encoded in both
-directions (`swarm.averaging.codecs`).
+directions (`swarm.runtime.averaging.codecs`).
 """
 
 from __future__ import annotations

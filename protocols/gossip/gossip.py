@@ -19,7 +19,7 @@ Rules:
 | finished (all batches done) | none; its model can still be fetched | the last snapshot | refused |
 | leaving | finishes the current job | those in flight finish | refused |
 
-The shell (`swarm.driver`) feeds in events and executes effects in order. It holds tensors under handles,
+The shell (`swarm.runtime.driver`) feeds in events and executes effects in order. It holds tensors under handles,
 answers each job with its event, bounds frame bodies, and answers OfferWanted from `offer`. The simulator
 delivers bodies only from peers that `takes_from` accepts; the shell allows them from any member of the run.
 

@@ -230,7 +230,7 @@ class SplitSpec:
 class ExamplesSpec(DocumentsSpec):
     """A dataset of documents and conversations, trained in shuffled passes. `murmura new` writes it.
 
-    The hash covers the examples and their given splits (`swarm.data.examples.prepared`).
+    The hash covers the examples and their given splits (`swarm.inputs.data.examples.prepared`).
     """
 
     ADDED: ClassVar[tuple[str, ...]] = ("split", "train_split")

@@ -11,7 +11,7 @@ class KindSettings:
     """Other code reads what a kind declares, and never asks which kind it is.
 
     Declarations are not keys of the run file. A kind may replace one with a key of the same name,
-    which must then state its own default. Behaviour that needs I/O or tensors is in `swarm.kinds`.
+    which must then state its own default. Behaviour that needs I/O or tensors is in `swarm.inputs.kinds`.
     """
 
     __slots__ = ()

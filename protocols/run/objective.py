@@ -1,4 +1,4 @@
-"""What each training objective declares about its rows and its cost. `swarm.objectives` computes it."""
+"""What each training objective declares about its rows and its cost. `swarm.training.objectives` computes it."""
 
 from __future__ import annotations
 

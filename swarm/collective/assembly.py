@@ -16,7 +16,6 @@ from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.ids import PeerID
 from murmura.protocols.links import DIRECT_BYTES_PER_S, RELAYED_FACTOR
 from murmura.protocols.run import RunSpec
-from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.collective.defences.audit import Audit
 from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.defences.screening import Screening
@@ -30,9 +29,10 @@ from murmura.swarm.collective.replica.verified import VerifiedLoop
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.collective.workloads.fixed import FixedWorkload, QuotaWorkload
 from murmura.swarm.collective.workloads.planned import PlannedWorkload
-from murmura.swarm.learner.learner import Learner
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
+from murmura.swarm.runtime.averaging.all_reduce import Averager
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.whole_model.peer import RunBatch
 
 

@@ -6,8 +6,8 @@ import math
 from typing import Final
 
 from murmura.protocols.recipes import collective_recipe, recipe_name
-from murmura.swarm.planning.estimates import ASSUMED_MEMBERS
-from murmura.swarm.planning.tables import Commented, ModeTable, Table, Workload
+from murmura.swarm.runtime.planning.estimates import ASSUMED_MEMBERS
+from murmura.swarm.runtime.planning.tables import Commented, ModeTable, Table, Workload
 
 _SMALL_MODEL: Final = 500_000
 _MOMENTUM: Final = 0.8

@@ -22,11 +22,11 @@ from murmura.swarm.collective.replay import Replay
 from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.collective.replica.history import History, history_untrusted
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.hosting import spool
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.snapshot import expected_specs
-from murmura.swarm.state.transfer import Fetch, FetchError, run_sized
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.snapshot import expected_specs
+from murmura.swarm.runtime.state.transfer import Fetch, FetchError, run_sized
 
 log = logging.getLogger(__name__)
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import trio
 
 from murmura.protocols.ids import PeerID
-from murmura.swarm.learner.model import TrainedBatch
+from murmura.swarm.training.learner.model import TrainedBatch
 from murmura.swarm.whole_model.peer import Hooks
 
 

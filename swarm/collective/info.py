@@ -13,9 +13,9 @@ from murmura.swarm.collective.defaults import DEFAULT_TABLE
 from murmura.swarm.collective.methods import check_installed
 from murmura.swarm.collective.replica import OUTER, OWN
 from murmura.swarm.collective.timing import best_method, estimate
-from murmura.swarm.hosting.device_names import device_names
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
-from murmura.swarm.units import Unit
+from murmura.swarm.runtime.hosting.device_names import device_names
+from murmura.swarm.runtime.units import Unit
 from murmura.swarm.whole_model.forecast import forecast
 from murmura.swarm.whole_model.info import DEVICE_METRICS, check_data, check_node_options
 from murmura.swarm.whole_model.own_note import own_note

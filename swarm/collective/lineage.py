@@ -29,14 +29,14 @@ from murmura.protocols.collective.progress import ASKED_MAX
 from murmura.protocols.formats import UNCHECKED, plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import PeerUnreachableError
-from murmura.swarm.calls import CALL_FAILURES, Incoming
-from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.progress import advance
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.tensors.wire import bytes_of
+from murmura.swarm.runtime.calls import CALL_FAILURES, Incoming
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.progress import advance
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.tensors.wire import bytes_of
 
 log = logging.getLogger(__name__)
 

@@ -35,16 +35,16 @@ from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.replica import OUTER, OWN
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.export.stored_model import StoredModel
-from murmura.swarm.hosting.spool import SpooledTensors
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.mode import ExportRefusedError, NotReadyError, Progress, RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.abandoned import Abandoned
-from murmura.swarm.state.checkpoint import latest_first
-from murmura.swarm.state.part import Part, PartFacts
-from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.results.export.stored_model import StoredModel
+from murmura.swarm.runtime.hosting.spool import SpooledTensors
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.abandoned import Abandoned
+from murmura.swarm.runtime.state.checkpoint import latest_first
+from murmura.swarm.runtime.state.part import Part, PartFacts
+from murmura.swarm.runtime.state.snapshot import expected_specs
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.model import TrainedBatch
 from murmura.swarm.whole_model.mode import WholeModelMode
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote, own_note

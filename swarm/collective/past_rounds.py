@@ -18,9 +18,9 @@ from typing import Final
 import trio
 
 from murmura.protocols.collective.replay import PastRound
-from murmura.swarm.averaging.exchange import digest_of
-from murmura.swarm.averaging.tools import Chunk
-from murmura.swarm.calls import WireTensor
+from murmura.swarm.runtime.averaging.exchange import digest_of
+from murmura.swarm.runtime.averaging.tools import Chunk
+from murmura.swarm.runtime.calls import WireTensor
 
 log = logging.getLogger(__name__)
 

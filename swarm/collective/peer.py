@@ -25,11 +25,6 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import NotServedError, PeerUnreachableError
 from murmura.protocols.validation import Validation
-from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
-from murmura.swarm.averaging.codecs import BlockCodec
-from murmura.swarm.averaging.rpcs import AVERAGING_SERVICE
-from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
-from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.collective.defences.base import Defence, MeanRejectedError, Submission
 from murmura.swarm.collective.defences.screening import VOTES_SERVICE
 from murmura.swarm.collective.hooks import CollectiveHooks
@@ -42,9 +37,14 @@ from murmura.swarm.collective.rpcs import COLLECTIVE, COLLECTIVE_SERVICE
 from murmura.swarm.collective.speeds import SEATS, Speeds
 from murmura.swarm.collective.state_sync import StateSync
 from murmura.swarm.collective.workloads.base import Workload
-from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
+from murmura.swarm.runtime.averaging.all_reduce import Averaged, Averager, RoundAbortedError
+from murmura.swarm.runtime.averaging.codecs import BlockCodec
+from murmura.swarm.runtime.averaging.rpcs import AVERAGING_SERVICE
+from murmura.swarm.runtime.calls import CALL_FAILURES, Answer, Incoming
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
+from murmura.swarm.runtime.resources import Resources
 from murmura.swarm.whole_model.peer import RunBatch, WholeModelPeer
 
 log = logging.getLogger(__name__)

@@ -27,23 +27,23 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode_for_peers
-from murmura.swarm.averaging import codecs
-from murmura.swarm.averaging.all_reduce import CHUNK_ELEMENTS
-from murmura.swarm.averaging.encoded import EncodedVector
-from murmura.swarm.averaging.exchange import IN_FLIGHT, digest_of
-from murmura.swarm.averaging.parts import chunk_spans
-from murmura.swarm.averaging.tools import Chunk
-from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
-from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.collective.methods.base import OuterMethod
 from murmura.swarm.collective.past_rounds import UNHASHED, KeptRound, PastRounds
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.rounds import Mean
-from murmura.swarm.hosting.errors import NonFiniteError
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.chunks import CHUNK_BYTES_PER_S_MIN
-from murmura.swarm.state.transfer import run_sized
+from murmura.swarm.runtime.averaging import codecs
+from murmura.swarm.runtime.averaging.all_reduce import CHUNK_ELEMENTS
+from murmura.swarm.runtime.averaging.encoded import EncodedVector
+from murmura.swarm.runtime.averaging.exchange import IN_FLIGHT, digest_of
+from murmura.swarm.runtime.averaging.parts import chunk_spans
+from murmura.swarm.runtime.averaging.tools import Chunk
+from murmura.swarm.runtime.calls import CALL_FAILURES, Answer, Incoming, Refusal
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.chunks import CHUNK_BYTES_PER_S_MIN
+from murmura.swarm.runtime.state.transfer import run_sized
 
 log = logging.getLogger(__name__)
 

@@ -15,12 +15,12 @@ from torch import Tensor
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
-from murmura.swarm.averaging.all_reduce import CHUNK_ELEMENTS
-from murmura.swarm.averaging.codecs import CODECS, Codec, codec_of_means, decode_untrusted
-from murmura.swarm.averaging.encoded import EncodedVector
-from murmura.swarm.averaging.parts import chunk_spans
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.learner.learner import Learner
+from murmura.swarm.runtime.averaging.all_reduce import CHUNK_ELEMENTS
+from murmura.swarm.runtime.averaging.codecs import CODECS, Codec, codec_of_means, decode_untrusted
+from murmura.swarm.runtime.averaging.encoded import EncodedVector
+from murmura.swarm.runtime.averaging.parts import chunk_spans
+from murmura.swarm.training.learner.learner import Learner
 
 _ROUNDS: Final = 3
 """The median leaves out the first, which touches new memory."""

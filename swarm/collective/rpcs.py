@@ -8,7 +8,7 @@ from murmura.protocols.collective.messages import (
     MESSAGES,
     PeerStatus,
 )
-from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.runtime.calls.rpc import Rpc
 
 COLLECTIVE_SERVICE: Final = "collective"
 COLLECTIVE: Final = Rpc(COLLECTIVE_SERVICE, MESSAGES, MESSAGES.only(PeerStatus))

@@ -11,8 +11,8 @@ import trio
 from murmura.protocols.collective.messages import FragmentStatus, StatusWanted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.status.collective import CollectiveSection
-from murmura.swarm.calls import CALL_FAILURES, Caller
 from murmura.swarm.collective.rpcs import COLLECTIVE
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller
 
 _TIMEOUT_S: Final = 3.0
 

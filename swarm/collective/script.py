@@ -1,4 +1,4 @@
-"""The collective mode for a model that a user's script trains; see `swarm.script.thread`."""
+"""The collective mode for a model that a user's script trains; see `swarm.training.script.thread`."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.step_sizes import StepSize, step_size_untrusted, step_weight
-from murmura.swarm.calls import CALL_FAILURES, Caller
 from murmura.swarm.collective.assembly import parts_around
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.same_lineage import fragments_of
-from murmura.swarm.resources import Resources
-from murmura.swarm.script.attached import AttachedLearner
-from murmura.swarm.script.thread import GroupStatus
-from murmura.swarm.tensors.wire import bytes_of
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.tensors.wire import bytes_of
+from murmura.swarm.training.script.attached import AttachedLearner
+from murmura.swarm.training.script.thread import GroupStatus
 from murmura.swarm.whole_model.script import ScriptMode
 
 _HANDOVER_S: Final = 120.0

@@ -33,16 +33,16 @@ from murmura.protocols.collective.speed_tests import (
 )
 from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
-from murmura.swarm.calls import CALL_FAILURES, Incoming
-from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.workloads.base import Workload
-from murmura.swarm.hosting.progress import advance
-from murmura.swarm.learner.batch import Batch
-from murmura.swarm.learner.learner import Learner
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.tensors.wire import bytes_of
+from murmura.swarm.runtime.calls import CALL_FAILURES, Incoming
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.hosting.progress import advance
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.tensors.wire import bytes_of
+from murmura.swarm.training.learner.batch import Batch
+from murmura.swarm.training.learner.learner import Learner
 
 SEATS_SERVICE: Final = "seats"
 SEATS: Final = Rpc(SEATS_SERVICE, plain(SpeedWanted), plain(Speed))

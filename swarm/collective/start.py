@@ -8,12 +8,12 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import RunSpec
 from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
-from murmura.swarm.state.checkpoint import Checkpoint
-from murmura.swarm.state.initial import check_whole
-from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.runtime.state.checkpoint import Checkpoint
+from murmura.swarm.runtime.state.initial import check_whole
+from murmura.swarm.runtime.state.snapshot import expected_specs
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 
 
 def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:

@@ -18,9 +18,6 @@ from murmura.protocols.collective.events import (
     StateFetched,
 )
 from murmura.protocols.collective.policies import Planning
-from murmura.swarm.averaging.all_reduce import Averager
-from murmura.swarm.calls import Answer, Incoming
-from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.fetching import Fetcher
 from murmura.swarm.collective.hooks import CollectiveHooks
@@ -28,12 +25,15 @@ from murmura.swarm.collective.lineage import LINEAGE, Lineage
 from murmura.swarm.collective.replay import REPLAY, Replay, can_replay
 from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.part import Part
-from murmura.swarm.state.rpcs import STATE
-from murmura.swarm.state.transfer import Snapshots
+from murmura.swarm.runtime.averaging.all_reduce import Averager
+from murmura.swarm.runtime.calls import Answer, Incoming
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.part import Part
+from murmura.swarm.runtime.state.rpcs import STATE
+from murmura.swarm.runtime.state.transfer import Snapshots
 
 
 class StateSync:

@@ -18,7 +18,13 @@ from murmura.protocols.collective.recipe import (
 from murmura.protocols.collective.settings import CollectiveSpec, budget_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.collective.host_work import blocking_seconds, codec_seconds, join_seconds
-from murmura.swarm.planning.estimates import Estimate, MemberSpeed, MethodChoice, Scaling, StepLoad
+from murmura.swarm.runtime.planning.estimates import (
+    Estimate,
+    MemberSpeed,
+    MethodChoice,
+    Scaling,
+    StepLoad,
+)
 from murmura.swarm.whole_model.forecast import trained_numbers
 
 _BYTES_PER_PARAMETER: Final = {

@@ -28,7 +28,7 @@ from torch import Tensor
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.swarm.gossip.table import Table
-from murmura.swarm.hosting.progress import advance
+from murmura.swarm.runtime.hosting.progress import advance
 
 EPS: Final = 1e-12
 """Relative to the target variance. Only keeps the ratio of two tiny values finite."""

@@ -6,8 +6,8 @@ import math
 from typing import Final
 
 from murmura.protocols.recipes import recipe_name
-from murmura.swarm.planning.estimates import ASSUMED_MEMBERS
-from murmura.swarm.planning.tables import Commented, ModeTable, Table, Workload
+from murmura.swarm.runtime.planning.estimates import ASSUMED_MEMBERS
+from murmura.swarm.runtime.planning.tables import Commented, ModeTable, Table, Workload
 
 _PRETRAINING_STEPS_MIN: Final = 8
 _TUNING_INTERVAL: Final = 0.7

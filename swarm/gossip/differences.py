@@ -23,12 +23,12 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.gossip.messages import NAME_BYTES, Difference, Push
 from murmura.protocols.gossip.settings import GossipSpec
-from murmura.swarm.averaging.codecs import CODECS, Codec
-from murmura.swarm.calls import WireTensor
 from murmura.swarm.gossip.forecast import has_reference_files
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.progress import advance
-from murmura.swarm.tensors.wire import bytes_of, tensor_untrusted
+from murmura.swarm.runtime.averaging.codecs import CODECS, Codec
+from murmura.swarm.runtime.calls import WireTensor
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.progress import advance
+from murmura.swarm.runtime.tensors.wire import bytes_of, tensor_untrusted
 
 _WHOLE: Final = CODECS["float16"]
 _BLOCK: Final = 1 << 19

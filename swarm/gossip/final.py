@@ -20,11 +20,11 @@ from murmura.protocols.gossip.events import (
     ProposeModel,
 )
 from murmura.swarm.gossip.models import Models, Received
-from murmura.swarm.hosting import spool
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.snapshot import Snapshot, expected_specs
-from murmura.swarm.state.transfer import Fetch, FetchError, run_sized
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.snapshot import Snapshot, expected_specs
+from murmura.swarm.runtime.state.transfer import Fetch, FetchError, run_sized
 
 log = logging.getLogger(__name__)
 

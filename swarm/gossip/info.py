@@ -10,7 +10,7 @@ from murmura.swarm.gossip.defaults import DEFAULT_TABLE
 from murmura.swarm.gossip.forecast import forecast
 from murmura.swarm.gossip.timing import estimate, load, scaling
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, UnusedSettings
-from murmura.swarm.units import Unit
+from murmura.swarm.runtime.units import Unit
 from murmura.swarm.whole_model.info import DEVICE_METRICS, check_data, check_node_options
 
 MODE: Final = "gossip"

@@ -18,18 +18,18 @@ from murmura.protocols.founding import MODEL_HOLDER
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.shown import counted
 from murmura.protocols.status.gossip import GossipSection
-from murmura.swarm.export.stored_model import StoredModel
 from murmura.swarm.gossip.arithmetic import Averaging
 from murmura.swarm.gossip.info import MODE, MODEL
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipHooks, GossipPeer
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.learner.task import Evaluation
+from murmura.swarm.inputs.models.classifier import peer_seed
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
-from murmura.swarm.models.classifier import peer_seed
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.part import Part
+from murmura.swarm.results.export.stored_model import StoredModel
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.part import Part
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.model import TrainedBatch
+from murmura.swarm.training.learner.task import Evaluation
 from murmura.swarm.whole_model.mode import WholeModelMode
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote

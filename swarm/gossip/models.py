@@ -21,9 +21,9 @@ from murmura.swarm.gossip.arithmetic import Averaging, Moments, average_, moment
 from murmura.swarm.gossip.info import MODEL
 from murmura.swarm.gossip.screen import Screen
 from murmura.swarm.gossip.table import Table
-from murmura.swarm.hosting import spool
-from murmura.swarm.learner.model import LocalModel
-from murmura.swarm.state.snapshot import Snapshot
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.state.snapshot import Snapshot
+from murmura.swarm.training.learner.model import LocalModel
 
 _WORSE_SHARE: Final = 0.05
 _WORSE_LOSS: Final = 0.05

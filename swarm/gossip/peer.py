@@ -63,9 +63,6 @@ from murmura.protocols.gossip.messages import (
     signed_bytes,
 )
 from murmura.protocols.ids import PeerID
-from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.gossip.arithmetic import Averaging
 from murmura.swarm.gossip.differences import DifferenceCodec
 from murmura.swarm.gossip.final import FinalModel
@@ -76,15 +73,18 @@ from murmura.swarm.gossip.receiving import Receiver
 from murmura.swarm.gossip.sending import Sender
 from murmura.swarm.gossip.steps import Steps
 from murmura.swarm.gossip.team_status import Credits, team_warnings
-from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.abandoned import Abandoned
-from murmura.swarm.state.part import Part
-from murmura.swarm.state.rpcs import STATE
-from murmura.swarm.state.snapshot import Snapshot, expected_specs
-from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots, run_sized
+from murmura.swarm.runtime.calls import CALL_FAILURES, Answer, Incoming
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.abandoned import Abandoned
+from murmura.swarm.runtime.state.part import Part
+from murmura.swarm.runtime.state.rpcs import STATE
+from murmura.swarm.runtime.state.snapshot import Snapshot, expected_specs
+from murmura.swarm.runtime.state.transfer import Fetch, FetchError, Snapshots, run_sized
+from murmura.swarm.training.learner.model import TrainedBatch
+from murmura.swarm.training.learner.task import Evaluation
 from murmura.swarm.whole_model.peer import Hooks, RunBatch, WholeModelPeer
 
 log = logging.getLogger(__name__)

@@ -21,12 +21,12 @@ from murmura.protocols.gossip.messages import (
     SelfTest,
 )
 from murmura.protocols.ids import PeerID
-from murmura.swarm.calls import Incoming, Refusal
-from murmura.swarm.calls.endpoints import HEADER_BYTES
 from murmura.swarm.gossip.differences import DifferenceCodec, Reference
 from murmura.swarm.gossip.models import Models, Received
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.tensors.wire import from_wire
+from murmura.swarm.runtime.calls import Incoming, Refusal
+from murmura.swarm.runtime.calls.endpoints import HEADER_BYTES
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.tensors.wire import from_wire
 
 
 class Receiver:

@@ -18,13 +18,13 @@ from murmura.protocols.gossip.messages import UNTESTED, SelfTest
 from murmura.protocols.gossip.trust import GAINS, SAME_DATA, Finding, OwnLoss, Trust, probe_rows
 from murmura.protocols.ids import PeerID
 from murmura.protocols.status.mode import SuspectRow
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.sequences import IGNORED
 from murmura.swarm.gossip.arithmetic import distance
 from murmura.swarm.gossip.table import Table
-from murmura.swarm.hosting import finite, spool
-from murmura.swarm.learner.batch import Batch
-from murmura.swarm.learner.model import Evaluator
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.sequences import IGNORED
+from murmura.swarm.runtime.hosting import finite, spool
+from murmura.swarm.training.learner.batch import Batch
+from murmura.swarm.training.learner.model import Evaluator
 
 log = logging.getLogger(__name__)
 

@@ -1,14 +1,14 @@
-"""Gossip for a model trained by a user's script; see `swarm.script.thread`."""
+"""Gossip for a model trained by a user's script; see `swarm.training.script.thread`."""
 
 from __future__ import annotations
 
 from murmura.swarm.gossip.mode import GossipMode
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
-from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.learner.task import Evaluation
-from murmura.swarm.script.attached import AttachedLearner
-from murmura.swarm.script.thread import GroupStatus
+from murmura.swarm.training.learner.model import TrainedBatch
+from murmura.swarm.training.learner.task import Evaluation
+from murmura.swarm.training.script.attached import AttachedLearner
+from murmura.swarm.training.script.thread import GroupStatus
 from murmura.swarm.whole_model.script import ScriptMode
 
 

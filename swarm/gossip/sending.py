@@ -22,12 +22,12 @@ from murmura.protocols.gossip.messages import (
 from murmura.protocols.gossip.neighbourhood import Neighbourhood
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
-from murmura.swarm.calls import CALL_FAILURES, CallError
 from murmura.swarm.gossip.differences import DifferenceCodec, Link
 from murmura.swarm.gossip.models import Models
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.calls import CALL_FAILURES, CallError
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.tensors.wire import to_wire
 
 log = logging.getLogger(__name__)
 

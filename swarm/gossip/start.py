@@ -6,12 +6,12 @@ from collections.abc import Collection
 
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.run import RunSpec
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.learner.task import open_task
-from murmura.swarm.state.checkpoint import Checkpoint
-from murmura.swarm.state.initial import check_whole
-from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.runtime.hosting.module import HostedModule
+from murmura.swarm.runtime.state.checkpoint import Checkpoint
+from murmura.swarm.runtime.state.initial import check_whole
+from murmura.swarm.runtime.state.snapshot import expected_specs
+from murmura.swarm.training.learner.task import open_task
 
 
 def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:

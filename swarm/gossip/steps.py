@@ -14,10 +14,10 @@ from murmura.protocols.gossip.events import Assignment
 from murmura.protocols.gossip.trust import FIRST_GAINS_EVERY, GAIN_EVERY
 from murmura.protocols.validation import Validation
 from murmura.swarm.gossip.models import Models
-from murmura.swarm.hosting.schedule import learning_rate
-from murmura.swarm.learner.model import Correction, TrainedBatch
-from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
+from murmura.swarm.runtime.hosting.schedule import learning_rate
+from murmura.swarm.training.learner.model import Correction, TrainedBatch
+from murmura.swarm.training.learner.task import Evaluation
 
 _DATA_WAIT_S: Final = 5.0
 

@@ -9,7 +9,7 @@ from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.recipes import RECIPES
 from murmura.protocols.run import RunSpec
-from murmura.swarm.planning.estimates import Estimate, MemberSpeed, Scaling, StepLoad
+from murmura.swarm.runtime.planning.estimates import Estimate, MemberSpeed, Scaling, StepLoad
 from murmura.swarm.whole_model.forecast import trained_numbers
 
 _DIFFERENCE_BYTES: Final = {"int8": 1 + 4 / 1024, "e3m0": 0.5 + 1 / 128}

@@ -16,7 +16,7 @@ from murmura.protocols.pipeline.messages import (
 )
 from murmura.protocols.ports import Host
 from murmura.protocols.records import run_key
-from murmura.swarm.calls import Guard
+from murmura.swarm.runtime.calls import Guard
 
 ANNOUNCEMENTS_TOPIC: Final = "rumours"
 

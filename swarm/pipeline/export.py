@@ -13,21 +13,21 @@ from torch import Tensor
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
-from murmura.swarm.export.single_file import check_stages
-from murmura.swarm.export.stored_model import StoredModel, parameters_of
-from murmura.swarm.export.writing import write_export
-from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
 from murmura.swarm.pipeline.copies.stored import best_stored, stored_best_stage, stored_model_state
 from murmura.swarm.pipeline.gathering import Gathering
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.stage.best import wire_name
 from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.best import BestStore
-from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
-from murmura.swarm.state.checkpoint import CheckpointRefusedError
-from murmura.swarm.state.transfer import Fetch, FetchError
+from murmura.swarm.results.export.single_file import check_stages
+from murmura.swarm.results.export.stored_model import StoredModel, parameters_of
+from murmura.swarm.results.export.writing import write_export
+from murmura.swarm.runtime.hosting.spool import SpooledTensors
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.best import BestStore
+from murmura.swarm.runtime.state.best_files import WHOLE_MODEL, BestPart
+from murmura.swarm.runtime.state.checkpoint import CheckpointRefusedError
+from murmura.swarm.runtime.state.transfer import Fetch, FetchError
 
 
 async def export_run(

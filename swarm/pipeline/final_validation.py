@@ -15,9 +15,9 @@ import trio
 
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.validation import Validation
-from murmura.swarm.calls import CALL_FAILURES, Refusal
 from murmura.swarm.mode import CheckpointStore
 from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.runtime.calls import CALL_FAILURES, Refusal
 
 log = logging.getLogger(__name__)
 

@@ -12,17 +12,17 @@ from torch import Tensor
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import StateCall
-from murmura.swarm.calls import CALL_FAILURES, CallError, Refusal
-from murmura.swarm.export.stored_model import StoredModel, parameters_of
-from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.pipeline.copies.stored import stored_state
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name, stage_specs
 from murmura.swarm.pipeline.stage.pinned import pinned_name
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.rpcs import STATE
-from murmura.swarm.state.transfer import Fetch, FetchError
+from murmura.swarm.results.export.stored_model import StoredModel, parameters_of
+from murmura.swarm.runtime.calls import CALL_FAILURES, CallError, Refusal
+from murmura.swarm.runtime.hosting.spool import SpooledTensors
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.rpcs import STATE
+from murmura.swarm.runtime.state.transfer import Fetch, FetchError
 
 _TRIES: Final = 20
 _PAUSE_S: Final = 0.25

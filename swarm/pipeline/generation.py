@@ -14,17 +14,17 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.staged_inference.calls import CHUNK_TOKENS, Shapes
 from murmura.protocols.staged_inference.route import Swarm
-from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import part_name
 from murmura.swarm.pipeline.transfer.shapes import input_spec
-from murmura.swarm.resources import Resources
-from murmura.swarm.staged_inference.client import GenerationClient
-from murmura.swarm.staged_inference.server import GenerationServer, Hosting, Retained
-from murmura.swarm.staged_inference.session import FEED_CEILINGS
-from murmura.swarm.state.best import BestStore
-from murmura.swarm.state.best_files import BestPart
+from murmura.swarm.results.staged_inference.client import GenerationClient
+from murmura.swarm.results.staged_inference.server import GenerationServer, Hosting, Retained
+from murmura.swarm.results.staged_inference.session import FEED_CEILINGS
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.best import BestStore
+from murmura.swarm.runtime.state.best_files import BestPart
 
 _HEADER_BYTES: Final = 4096
 

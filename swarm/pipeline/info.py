@@ -9,14 +9,14 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.status.pipeline import HandoverStatus, PipelineSection
-from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.inputs.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.pipeline.planning.defaults import DEFAULT_TABLE, prepare_failover
 from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.pipeline.planning.timing import estimate, stage_costs
 from murmura.swarm.pipeline.recovery.journal import stored_record
 from murmura.swarm.pipeline.recovery.stored_evidence import judged, read_evidence
-from murmura.swarm.units import Unit
+from murmura.swarm.runtime.units import Unit
 
 MODE: Final = "pipeline"
 
@@ -32,7 +32,7 @@ def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's text as a node that trains would."""
-    from murmura.swarm.kinds.opening import open_text  # loads numpy
+    from murmura.swarm.inputs.kinds.opening import open_text  # loads numpy
     from murmura.swarm.pipeline.trainer.data import microbatches_over
 
     text = open_text(run, path=path)
@@ -198,6 +198,6 @@ INFO: Final = ModeInfo(
     history_files=("records.*", "vote.*", "audits.*"),
     checkpoint_parts=checkpoint_parts,
     check_start="murmura.swarm.pipeline.stage.start:check_start",
-    check_export="murmura.swarm.export.single_file:check_stages",
+    check_export="murmura.swarm.results.export.single_file:check_stages",
     options=EXPORT_OPTIONS,
 )

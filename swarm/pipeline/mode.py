@@ -34,11 +34,9 @@ from murmura.protocols.run.overfitting import rival_of
 from murmura.protocols.staged_inference.calls import GENERATE_SERVICE
 from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.protocols.status.pipeline import PipelineSection, StagesStatus
-from murmura.swarm.answers.final import FinalScore
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.sequences import RunText
-from murmura.swarm.data.source import as_text
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.sequences import RunText
+from murmura.swarm.inputs.data.source import as_text
 from murmura.swarm.mode import (
     ExportRefusedError,
     Handover,
@@ -89,13 +87,15 @@ from murmura.swarm.pipeline.stage.hooks import PeerHooks
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.trainer.data import microbatches_over
 from murmura.swarm.pipeline.trainer.prefetch import Prefetch
-from murmura.swarm.presence import Presence
-from murmura.swarm.resources import Resources
-from murmura.swarm.staged_inference.client import GenerationClient
-from murmura.swarm.staged_inference.samples import Samples, score_answers
-from murmura.swarm.state.initial import InitialState
-from murmura.swarm.state.part import Part, PartFacts
-from murmura.swarm.state.transfer import FetchError
+from murmura.swarm.results.staged_inference.client import GenerationClient
+from murmura.swarm.results.staged_inference.samples import Samples, score_answers
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.presence import Presence
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.initial import InitialState
+from murmura.swarm.runtime.state.part import Part, PartFacts
+from murmura.swarm.runtime.state.transfer import FetchError
+from murmura.swarm.training.answers.final import FinalScore
 
 log = logging.getLogger(__name__)
 

@@ -32,8 +32,6 @@ from murmura.protocols.status.pipeline import (
     StageRow,
     StagesStatus,
 )
-from murmura.swarm.calls import Caller, Incoming
-from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.planning.bottleneck import (
     Bottleneck,
@@ -46,6 +44,8 @@ from murmura.swarm.pipeline.planning.recut import paying_cut
 from murmura.swarm.pipeline.planning.timing import stage_costs
 from murmura.swarm.pipeline.stage.throughput import StepMeter
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
+from murmura.swarm.runtime.calls import Caller, Incoming
+from murmura.swarm.runtime.calls.rpc import Rpc
 
 _ASKED_MAX: Final = 64
 _SPREAD_S: Final = 1.0

@@ -75,10 +75,7 @@ from murmura.protocols.ports import VerifySignature
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import remedy
 from murmura.protocols.state_calls import StateCall
-from murmura.swarm.calls import Answer, Caller, Guard, Incoming, Refusal
-from murmura.swarm.data.sequences import Sampler
-from murmura.swarm.driver import Driver
-from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.inputs.data.sequences import Sampler
 from murmura.swarm.pipeline.checks.spot_check import SpotChecker
 from murmura.swarm.pipeline.planning.sizing import founding_stage
 from murmura.swarm.pipeline.recovery.last_record import LastRecord
@@ -103,9 +100,12 @@ from murmura.swarm.pipeline.transfer.lanes import backlog_s
 from murmura.swarm.pipeline.transfer.progress import ProgressService
 from murmura.swarm.pipeline.transfer.rpcs import LEDGER, RESTART, STAGE
 from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max
-from murmura.swarm.state.initial import InitialState
-from murmura.swarm.state.rpcs import STATE
-from murmura.swarm.state.transfer import Snapshots
+from murmura.swarm.runtime.calls import Answer, Caller, Guard, Incoming, Refusal
+from murmura.swarm.runtime.driver import Driver
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.initial import InitialState
+from murmura.swarm.runtime.state.rpcs import STATE
+from murmura.swarm.runtime.state.transfer import Snapshots
 
 log = logging.getLogger(__name__)
 

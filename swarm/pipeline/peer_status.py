@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from murmura.protocols.status.pipeline import HostingStatus, MembershipStatus
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.peer import PipelinePeer
+from murmura.swarm.runtime.hosting.compute import ComputeThread
 
 
 def membership_status(peer: PipelinePeer) -> MembershipStatus:

@@ -18,11 +18,8 @@ from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.performance import Performance
 from murmura.protocols.validation import Validation
-from murmura.swarm.calls import Answer, Incoming
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.export.single_file import write_tensors
-from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.kinds.models.registry import model_kind
 from murmura.swarm.mode import NotReadyError, RunContext
 from murmura.swarm.pipeline.copies.stored import (
     best_stored,
@@ -36,11 +33,14 @@ from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.planning.recut import best_cut, present_cut
 from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
-from murmura.swarm.recutting import Gathered, StoredBeyond
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.checkpoint import Checkpoint
-from murmura.swarm.state.part import Part
-from murmura.swarm.state.portable import (
+from murmura.swarm.results.export.single_file import write_tensors
+from murmura.swarm.runtime.calls import Answer, Incoming
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.recutting import Gathered, StoredBeyond
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.checkpoint import Checkpoint
+from murmura.swarm.runtime.state.part import Part
+from murmura.swarm.runtime.state.portable import (
     adopt_best,
     best_tensors,
     is_usable,
@@ -48,9 +48,9 @@ from murmura.swarm.state.portable import (
     portable_specs,
     portable_state,
 )
-from murmura.swarm.state.rpcs import STATE
-from murmura.swarm.state.start import parameters_file
-from murmura.swarm.state.transfer import Fetch, FetchError, Snapshots
+from murmura.swarm.runtime.state.rpcs import STATE
+from murmura.swarm.runtime.state.start import parameters_file
+from murmura.swarm.runtime.state.transfer import Fetch, FetchError, Snapshots
 
 log = logging.getLogger(__name__)
 
@@ -73,7 +73,7 @@ async def adopt_recut_best(context: RunContext) -> None:
 
 
 class StageRecutter:
-    """Implements `swarm.recutting.Recutter` for one peer."""
+    """Implements `swarm.runtime.recutting.Recutter` for one peer."""
 
     def __init__(
         self, context: RunContext, peer: PipelinePeer, monitor: Monitor, resources: Resources

@@ -16,11 +16,11 @@ from torch import Tensor
 
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import AdamWSpec, RunSpec
-from murmura.swarm.data.sequences import Sampler, TokenBatch
-from murmura.swarm.hosting.schedule import is_decayed, learning_rate
-from murmura.swarm.kinds.models.registry import build_stage
-from murmura.swarm.models.contract import StageModule
+from murmura.swarm.inputs.data.sequences import Sampler, TokenBatch
+from murmura.swarm.inputs.kinds.models.registry import build_stage
+from murmura.swarm.inputs.models.contract import StageModule
 from murmura.swarm.pipeline.stage.objective import stage_objective
+from murmura.swarm.runtime.hosting.schedule import is_decayed, learning_rate
 
 _RowLosses: TypeAlias = Callable[[Tensor, Tensor], Tensor]
 

@@ -19,11 +19,11 @@ from murmura.swarm.pipeline.copies.stored import as_state
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, last_stage
 from murmura.swarm.pipeline.recovery.restarting import FromDisk, offer_of, read_disk
 from murmura.swarm.pipeline.stage.parts import part_name
-from murmura.swarm.state.checkpoint import Checkpoint
-from murmura.swarm.state.copy_files import is_compact
-from murmura.swarm.state.final import read_final
-from murmura.swarm.state.inventory import inventory_of
-from murmura.swarm.state.whole_models import whole_models
+from murmura.swarm.runtime.state.checkpoint import Checkpoint
+from murmura.swarm.runtime.state.copy_files import is_compact
+from murmura.swarm.runtime.state.final import read_final
+from murmura.swarm.runtime.state.inventory import inventory_of
+from murmura.swarm.runtime.state.whole_models import whole_models
 
 
 class Resuming:

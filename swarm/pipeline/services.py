@@ -17,8 +17,6 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.ports import Host, Signer, VerifySignature
 from murmura.protocols.run import RunSpec
-from murmura.swarm.calls import Guard
-from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.pipeline.announcing import Announcements
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.recovery.merging import HistoryEndsError
@@ -26,9 +24,11 @@ from murmura.swarm.pipeline.recovery.restarting import RestartOptions
 from murmura.swarm.pipeline.reduction.all_reduce import REDUCE, REDUCE_CHUNK, WHOLE_PART_BYTES_MAX
 from murmura.swarm.pipeline.stage.hooks import PeerHooks
 from murmura.swarm.pipeline.transfer.rpcs import LEDGER, PROGRESS, PUSH, RESTART, STAGE
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.initial import InitialState
-from murmura.swarm.state.rpcs import START, STATE
+from murmura.swarm.runtime.calls import Guard
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.initial import InitialState
+from murmura.swarm.runtime.state.rpcs import START, STATE
 
 JOINED_MICROBATCHES: Final = 4
 """The limit on queued microbatches that are batched together. More would delay the first one too long."""

@@ -6,17 +6,17 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from murmura.swarm.expert_library.expert import BASE, Expert, find
-from murmura.swarm.expert_library.files import write_library
-from murmura.swarm.expert_library.merging import merge_helpful, merge_nearest
-from murmura.swarm.export.result import ResultError
-from murmura.swarm.export.stored_model import StoredModel
-from murmura.swarm.export.writing import describe, export_facts, write_export
-from murmura.swarm.learner.personal import open_validation_task
+from murmura.swarm.inputs.model_files.folder import is_gguf
 from murmura.swarm.mode_info import ExportOptions
-from murmura.swarm.model_files.folder import is_gguf
+from murmura.swarm.results.expert_library.expert import BASE, Expert, find
+from murmura.swarm.results.expert_library.files import write_library
+from murmura.swarm.results.expert_library.merging import merge_helpful, merge_nearest
+from murmura.swarm.results.export.result import ResultError
+from murmura.swarm.results.export.stored_model import StoredModel
+from murmura.swarm.results.export.writing import describe, export_facts, write_export
 from murmura.swarm.routed.scoring import explained, loss_of
 from murmura.swarm.routed.stored import StoredExperts
+from murmura.swarm.training.learner.personal import open_validation_task
 
 
 def export_experts(

@@ -10,12 +10,12 @@ import trio
 
 from murmura.protocols.routed.card import Card, by_name, expert_name
 from murmura.protocols.status.routed import HoldingSection
-from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.mode import NotReadyError, RunContext
-from murmura.swarm.resources import Resources
 from murmura.swarm.routed.checking import PayloadCheck
 from murmura.swarm.routed.replication import LIBRARY, Replication
-from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.manifest import MANIFEST_BYTES_MAX
 
 _CONFIRM_S: Final = 10.0
 _LEAVE_S: Final = 2.0

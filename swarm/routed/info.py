@@ -6,8 +6,8 @@ from typing import Final
 
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import FORMAT_OPTIONS, Metric, ModeInfo, NodeOptions
-from murmura.swarm.planning.tables import Commented, ModeTable
 from murmura.swarm.routed.stored import authors, removed_experts
+from murmura.swarm.runtime.planning.tables import Commented, ModeTable
 from murmura.swarm.whole_model.forecast import forecast
 from murmura.swarm.whole_model.info import DEVICE_METRICS, check_data
 

@@ -15,17 +15,17 @@ import trio
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.routed.card import Card
 from murmura.protocols.status.routed import RoutedSection
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.data.errors import DataError
+from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.mode import ExportRefusedError, NotReadyError, Progress, RunContext
-from murmura.swarm.resources import Resources
 from murmura.swarm.routed.exporting import export_experts
 from murmura.swarm.routed.holding import Holding
 from murmura.swarm.routed.info import MODE
 from murmura.swarm.routed.payload import PayloadFormat
 from murmura.swarm.routed.stored import StoredExperts
 from murmura.swarm.routed.training import DivergedError, Trained, Training
-from murmura.swarm.state.part import Part
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.part import Part
 from murmura.swarm.whole_model.local_training import LocalTraining
 
 log = logging.getLogger(__name__)

@@ -14,11 +14,11 @@ from torch import Tensor
 
 from murmura.protocols.routed.card import Card
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.swarm.expert_library.expert import Expert, Key
-from murmura.swarm.hosting.flat import FlatLayout
-from murmura.swarm.huggingface.causal_lm import WHOLE
-from murmura.swarm.huggingface.opening import stage_outline
+from murmura.swarm.inputs.huggingface.causal_lm import WHOLE
+from murmura.swarm.inputs.huggingface.opening import stage_outline
+from murmura.swarm.results.expert_library.expert import Expert, Key
 from murmura.swarm.routed.checking import FLOAT, PayloadCheck
+from murmura.swarm.runtime.hosting.flat import FlatLayout
 
 _FLOAT: Final = np.dtype(FLOAT)
 

@@ -22,17 +22,17 @@ from murmura.protocols.routed.card import Card, Listing
 from murmura.protocols.routed.catalog import Catalog
 from murmura.protocols.routed.replicator import Replicator
 from murmura.protocols.routed.settings import RoutedSpec
-from murmura.swarm.calls import CALL_FAILURES, Incoming
-from murmura.swarm.calls.rpc import Rpc
-from murmura.swarm.driver import Driver
-from murmura.swarm.files.fetching import FileFetcher
+from murmura.swarm.inputs.files.fetching import FileFetcher
 from murmura.swarm.mode import RunContext
-from murmura.swarm.presence import Presence
-from murmura.swarm.resources import Resources
 from murmura.swarm.routed.checking import PayloadCheck
 from murmura.swarm.routed.info import MODE
 from murmura.swarm.routed.store import ExpertStore
-from murmura.swarm.state.chunks import FetchError
+from murmura.swarm.runtime.calls import CALL_FAILURES, Incoming
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.driver import Driver
+from murmura.swarm.runtime.presence import Presence
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.chunks import FetchError
 
 log = logging.getLogger(__name__)
 

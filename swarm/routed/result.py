@@ -10,13 +10,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from murmura.swarm.export.result import ResultContext, ResultError, option_refusal
-from murmura.swarm.hosting.threads import load_torch
+from murmura.swarm.results.export.result import ResultContext, ResultError, option_refusal
 from murmura.swarm.routed.info import INFO
 from murmura.swarm.routed.stored import StoredExperts
+from murmura.swarm.runtime.hosting.threads import load_torch
 
 if TYPE_CHECKING:
-    from murmura.swarm.inference.source import Source
+    from murmura.swarm.inputs.inference.source import Source
 
 _COMMAND_OPTIONS: Final = ("personal", "best")
 """Taken besides those of a running node. Each expert is already published at its best step."""

@@ -8,16 +8,16 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from murmura.swarm.answers.questions import questions_in, shuffled
-from murmura.swarm.data.corpus.split import Corpus, as_corpus
-from murmura.swarm.expert_library.expert import BASE, Expert
-from murmura.swarm.expert_library.library import Library
-from murmura.swarm.export.result import ResultError
-from murmura.swarm.hosting.memory import is_out_of_memory
-from murmura.swarm.inference.model import RequestError
-from murmura.swarm.learner.personal import open_validation_task
-from murmura.swarm.learner.task import TextTask
+from murmura.swarm.inputs.data.corpus.split import Corpus, as_corpus
+from murmura.swarm.inputs.inference.model import RequestError
+from murmura.swarm.results.expert_library.expert import BASE, Expert
+from murmura.swarm.results.expert_library.library import Library
+from murmura.swarm.results.export.result import ResultError
 from murmura.swarm.routed.stored import StoredExperts
+from murmura.swarm.runtime.hosting.memory import is_out_of_memory
+from murmura.swarm.training.answers.questions import questions_in, shuffled
+from murmura.swarm.training.learner.personal import open_validation_task
+from murmura.swarm.training.learner.task import TextTask
 
 _ROUTED_MAX: Final = 64
 

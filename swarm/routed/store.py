@@ -22,7 +22,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.routed.card import Card, Listing
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.runtime.state.files import replacing, write_all
 
 log = logging.getLogger(__name__)
 

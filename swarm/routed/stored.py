@@ -16,12 +16,12 @@ from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID
 from murmura.protocols.routed.card import Card, by_name
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.inputs.kinds.models.registry import model_kind
 from murmura.swarm.routed.store import ExpertStore
 
 if TYPE_CHECKING:
-    from murmura.swarm.expert_library.expert import Expert
-    from murmura.swarm.expert_library.library import Library
+    from murmura.swarm.results.expert_library.expert import Expert
+    from murmura.swarm.results.expert_library.library import Library
     from murmura.swarm.routed.payload import PayloadFormat
 
 
@@ -74,10 +74,10 @@ class StoredExperts:
 
     def library(self, device: str) -> Library:
         """Load the base model. The library follows the node's updates and withdrawals."""
-        from murmura.swarm.expert_library.library import Library
-        from murmura.swarm.huggingface.adapters import add_adapters
-        from murmura.swarm.huggingface.loading import Target, load_whole, prepare_inference
-        from murmura.swarm.huggingface.text_model import writer_of
+        from murmura.swarm.inputs.huggingface.adapters import add_adapters
+        from murmura.swarm.inputs.huggingface.loading import Target, load_whole, prepare_inference
+        from murmura.swarm.inputs.huggingface.text_model import writer_of
+        from murmura.swarm.results.expert_library.library import Library
 
         run = self.run
         spec = run.model.require(HuggingFaceSpec)

@@ -18,18 +18,18 @@ from murmura.protocols.divergence import Divergence
 from murmura.protocols.routed.settings import RoutedSpec
 from murmura.protocols.run.judging import background_of, loss_limits, result_problem
 from murmura.protocols.validation import Validation
-from murmura.swarm.data.corpus.split import Corpus, as_corpus, keys_digest
-from murmura.swarm.expert_library.expert import Key
-from murmura.swarm.expert_library.keys import key_of
-from murmura.swarm.export.stored_model import StoredModel
-from murmura.swarm.huggingface.network import CausalLm
-from murmura.swarm.huggingface.text_model import writer_of
-from murmura.swarm.learner.learner import Learner
+from murmura.swarm.inputs.data.corpus.split import Corpus, as_corpus, keys_digest
+from murmura.swarm.inputs.huggingface.network import CausalLm
+from murmura.swarm.inputs.huggingface.text_model import writer_of
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
+from murmura.swarm.results.expert_library.expert import Key
+from murmura.swarm.results.expert_library.keys import key_of
+from murmura.swarm.results.export.stored_model import StoredModel
 from murmura.swarm.routed.payload import PayloadFormat
-from murmura.swarm.state.checkpoint import CheckpointRefusedError
-from murmura.swarm.state.part import Part
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.checkpoint import CheckpointRefusedError
+from murmura.swarm.runtime.state.part import Part
+from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.whole_model.local_training import LocalTraining
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote, own_note

@@ -20,12 +20,12 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.earlier_names import ClassT
-from murmura.swarm.export.stored_model import StoredModel
-from murmura.swarm.hosting.speedups import Speedups
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import Batches, Task
-from murmura.swarm.learner.workers.opening import open_learner
-from murmura.swarm.resources import Resources
+from murmura.swarm.results.export.stored_model import StoredModel
+from murmura.swarm.runtime.hosting.speedups import Speedups
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import Batches, Task
+from murmura.swarm.training.learner.workers.opening import open_learner
 
 Hook: TypeAlias = Callable[..., Any]
 _EARLIER_OPEN_ARGUMENTS: Final = 3

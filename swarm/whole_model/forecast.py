@@ -10,10 +10,10 @@ from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
 from murmura.protocols.verification.audit import KEPT_MAX
-from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.inputs.kinds.models.registry import model_kind
+from murmura.swarm.inputs.models import footprint
+from murmura.swarm.inputs.models.classifier_sizes import ClassifierSizes, SampleShape
 from murmura.swarm.mode_info import Forecast
-from murmura.swarm.models import footprint
-from murmura.swarm.models.classifier_sizes import ClassifierSizes, SampleShape
 
 AUDIT_VECTORS: Final = (KEPT_MAX + 2) + 3 * (KEPT_MAX + 1) + 3
 """In a verified run: past outer states; the update, received inputs and mean of each kept exchange

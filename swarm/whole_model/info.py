@@ -23,7 +23,7 @@ def check_node_options(run: RunSpec, node_options: NodeOptions) -> None:
 
 def check_data(run: RunSpec, path: str) -> str:
     """Read the run's data as a node that trains would."""
-    from murmura.swarm.learner.task import open_task
+    from murmura.swarm.training.learner.task import open_task
 
     task = open_task(run, path=path)
     return f"{run.data.kind}, split into {task.partitions}"

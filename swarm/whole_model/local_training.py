@@ -15,25 +15,25 @@ from murmura.protocols.run.overfitting import rival_of
 from murmura.protocols.shown import shown
 from murmura.protocols.status.mode import LocalTrainingStatus, SampleRow
 from murmura.protocols.validation import Validation
-from murmura.swarm.answers.final import FinalScore
-from murmura.swarm.answers.subject import Subject
-from murmura.swarm.data.corpus.split import as_corpus
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.export.stored_model import StoredModel
-from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.hosting.memory import is_device_full
-from murmura.swarm.hosting.speedups import Speedups
-from murmura.swarm.learner.answering import Examinee
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.learner.passes import FurtherDevices
-from murmura.swarm.learner.task import Batches, Evaluation, Task, task_of
-from murmura.swarm.learner.throughput import RecentBatches
-from murmura.swarm.learner.workers.opening import idle_gpus, open_learner
+from murmura.swarm.inputs.data.corpus.split import as_corpus
+from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.mode import Progress, RunContext
-from murmura.swarm.objectives.exam import if_possible
-from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
-from murmura.swarm.state.initial import StartMisfitError
+from murmura.swarm.results.export.stored_model import StoredModel
+from murmura.swarm.runtime.hosting.errors import DeviceError
+from murmura.swarm.runtime.hosting.memory import is_device_full
+from murmura.swarm.runtime.hosting.speedups import Speedups
+from murmura.swarm.runtime.state.best_files import WHOLE_MODEL, BestPart
+from murmura.swarm.runtime.state.initial import StartMisfitError
+from murmura.swarm.training.answers.final import FinalScore
+from murmura.swarm.training.answers.subject import Subject
+from murmura.swarm.training.learner.answering import Examinee
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.model import TrainedBatch
+from murmura.swarm.training.learner.passes import FurtherDevices
+from murmura.swarm.training.learner.task import Batches, Evaluation, Task, task_of
+from murmura.swarm.training.learner.throughput import RecentBatches
+from murmura.swarm.training.learner.workers.opening import idle_gpus, open_learner
+from murmura.swarm.training.objectives.exam import if_possible
 from murmura.swarm.whole_model.out_of_memory import memory_problem
 from murmura.swarm.whole_model.own_data import adopt_own_data
 

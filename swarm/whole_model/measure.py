@@ -10,13 +10,13 @@ from dataclasses import replace
 from torch import Tensor
 
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.device import describe_device
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.perturbation import Perturbation
-from murmura.swarm.learner.task import Batch, Batches, open_task
-from murmura.swarm.learner.workers.opening import open_learner
-from murmura.swarm.measuring import Measured, rate
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.device import describe_device
+from murmura.swarm.runtime.measuring import Measured, rate
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.perturbation import Perturbation
+from murmura.swarm.training.learner.task import Batch, Batches, open_task
+from murmura.swarm.training.learner.workers.opening import open_learner
 
 
 def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") -> Iterator[Measured]:

@@ -21,28 +21,28 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.run.judging import background_of
 from murmura.protocols.status.mode import WholeModelSection
-from murmura.swarm.answers.final import whole_run_seconds
-from murmura.swarm.calls.endpoints import HEADER_BYTES, Endpoint
-from murmura.swarm.export.stored_model import StoredModel
-from murmura.swarm.export.writing import write_export
-from murmura.swarm.hosting.speedups import Speedups
-from murmura.swarm.hosting.spool import SpooledTensors
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import LocalModel
-from murmura.swarm.learner.share import DataShare, claim_of, is_loading
-from murmura.swarm.learner.task import (
+from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
+from murmura.swarm.mode_info import ExportOptions
+from murmura.swarm.results.export.stored_model import StoredModel
+from murmura.swarm.results.export.writing import write_export
+from murmura.swarm.runtime.calls.endpoints import HEADER_BYTES, Endpoint
+from murmura.swarm.runtime.hosting.speedups import Speedups
+from murmura.swarm.runtime.hosting.spool import SpooledTensors
+from murmura.swarm.runtime.presence import Presence
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.initial import InitialState
+from murmura.swarm.runtime.state.manifest import MANIFEST_BYTES_MAX
+from murmura.swarm.runtime.state.snapshot import expected_specs
+from murmura.swarm.training.answers.final import whole_run_seconds
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.model import LocalModel
+from murmura.swarm.training.learner.share import DataShare, claim_of, is_loading
+from murmura.swarm.training.learner.task import (
     Batches,
     Evaluation,
     Task,
     task_without_data,
 )
-from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
-from murmura.swarm.mode_info import ExportOptions
-from murmura.swarm.presence import Presence
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.initial import InitialState
-from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
-from murmura.swarm.state.snapshot import expected_specs
 from murmura.swarm.whole_model.earlier_hooks import (
     accept_earlier_hooks,
     builds_own_learner,

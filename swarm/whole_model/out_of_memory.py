@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from typing import Final
 
-from murmura.swarm.hosting.memory import is_device_full, is_out_of_memory
+from murmura.swarm.runtime.hosting.memory import is_device_full, is_out_of_memory
 
 log = logging.getLogger(__name__)
 

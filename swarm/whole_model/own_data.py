@@ -8,11 +8,11 @@ from typing import Final
 
 import trio
 
-from murmura.swarm.data.corpus.own import record_validation
-from murmura.swarm.data.corpus.split import as_corpus
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.learner.task import Task
+from murmura.swarm.inputs.data.corpus.own import record_validation
+from murmura.swarm.inputs.data.corpus.split import as_corpus
+from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.mode import RunContext
+from murmura.swarm.training.learner.task import Task
 
 log = logging.getLogger(__name__)
 

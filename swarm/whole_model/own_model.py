@@ -10,12 +10,12 @@ from typing import Final
 from torch import Tensor
 
 from murmura.protocols.earlier_names import formerly
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.learner.model import LocalModel
 from murmura.swarm.mode import CheckpointStore, RunContext
-from murmura.swarm.state.part import Part, PartFacts
-from murmura.swarm.state.snapshot import expected_specs, with_second_moments
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.part import Part, PartFacts
+from murmura.swarm.runtime.state.snapshot import expected_specs, with_second_moments
+from murmura.swarm.training.learner.model import LocalModel
 from murmura.swarm.whole_model.own_note import OwnNote, own_note
 
 log = logging.getLogger(__name__)

@@ -26,13 +26,13 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.formats import Format
 from murmura.protocols.ids import PeerID
 from murmura.protocols.validation import Validation
-from murmura.swarm.calls import Answer, Incoming, WireTensor
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.calls.rpc import Response, Rpc
-from murmura.swarm.driver import Driver
-from murmura.swarm.learner.task import Evaluation
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
+from murmura.swarm.runtime.calls import Answer, Incoming, WireTensor
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.calls.rpc import Response, Rpc
+from murmura.swarm.runtime.driver import Driver
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.training.learner.task import Evaluation
 
 EventT = TypeVar("EventT")
 EffectT = TypeVar("EffectT")

@@ -12,11 +12,11 @@ import torch
 from murmura.protocols.loss_limits import HIGH_MARGIN, Level
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import loss_limits
-from murmura.swarm.hosting import spool
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.state.best import BestStore
-from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
-from murmura.swarm.state.checkpoint import CheckpointRefusedError
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.state.best import BestStore
+from murmura.swarm.runtime.state.best_files import WHOLE_MODEL, BestPart
+from murmura.swarm.runtime.state.checkpoint import CheckpointRefusedError
+from murmura.swarm.training.learner.learner import Learner
 
 log = logging.getLogger(__name__)
 

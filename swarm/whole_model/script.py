@@ -1,4 +1,4 @@
-"""Adapts a whole-model mode to a model that a user's script trains; see `swarm.script.thread`."""
+"""Adapts a whole-model mode to a model that a user's script trains; see `swarm.training.script.thread`."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ import trio
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
 from murmura.protocols.status.mode import WholeModelSection
-from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.mode import Progress, RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.script.attached import AttachedLearner
-from murmura.swarm.script.consistency import ConsistencyMonitor
-from murmura.swarm.script.fingerprints import FingerprintExchange
-from murmura.swarm.script.thread import GroupStatus, ScriptThread
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.training.script.attached import AttachedLearner
+from murmura.swarm.training.script.consistency import ConsistencyMonitor
+from murmura.swarm.training.script.fingerprints import FingerprintExchange
+from murmura.swarm.training.script.thread import GroupStatus, ScriptThread
 from murmura.swarm.whole_model.mode import ModelT, PeerT, WholeModelMode
 
 _LAST_COMPARISON_S: Final = 1.0

@@ -6,10 +6,10 @@ import logging
 from collections.abc import Callable, Collection
 
 from murmura.protocols.ids import PeerID
-from murmura.swarm.hosting.device import describe_device, find_device
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.initial import InitialState
+from murmura.swarm.runtime.hosting.device import describe_device, find_device
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.initial import InitialState
 
 log = logging.getLogger(__name__)
 

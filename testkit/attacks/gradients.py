@@ -16,7 +16,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.run import ByteTransformerSpec
 from murmura.swarm.collective.replica.inner import Base
 from murmura.swarm.collective.replica.verified import LocalSteps
-from murmura.swarm.learner.task import Batch, Batches, Task
+from murmura.swarm.training.learner.task import Batch, Batches, Task
 
 LOUD: Final = 1000.0
 """Times the honest length, as in the paper's code (yandex-research/btard)."""

@@ -17,10 +17,10 @@ from murmura.protocols.collective.plan import member_name, report_of, to_bytes
 from murmura.protocols.collective.votes import Vote
 from murmura.protocols.schema import encode
 from murmura.protocols.untrusted import decode_untrusted
-from murmura.swarm.averaging.codecs import codec_at
-from murmura.swarm.averaging.exchange import Exchange, _hash
-from murmura.swarm.calls import Answer, Incoming
 from murmura.swarm.collective.defences.screening import Screening
+from murmura.swarm.runtime.averaging.codecs import codec_at
+from murmura.swarm.runtime.averaging.exchange import Exchange, _hash
+from murmura.swarm.runtime.calls import Answer, Incoming
 from testkit.virtual.swarm import Node
 
 Forge: TypeAlias = Callable[[Tensor, Tensor, Node], Tensor]

@@ -26,8 +26,8 @@ from unittest.mock import patch
 from murmura.node.commands.cli import entry
 from murmura.protocols.run import HuggingFaceSpec, RunSpec, run_from_plain
 from murmura.protocols.run.files import NamedFile
-from murmura.swarm.model_files import folder as model_files
-from murmura.swarm.system.readings import peak_resident_bytes
+from murmura.swarm.inputs.model_files import folder as model_files
+from murmura.swarm.runtime.system.readings import peak_resident_bytes
 from testkit.catalogue.checkpoint import Checkpoint
 from testkit.catalogue.folders import write_sparse
 from testkit.catalogue.memory import need_bytes, spec_of

@@ -13,7 +13,7 @@ from typing import Any
 import torch
 from safetensors.torch import save_file
 
-from murmura.swarm.state.tensor_file import dtype_of
+from murmura.swarm.runtime.state.tensor_file import dtype_of
 from testkit.catalogue.checkpoint import Checkpoint, Stored
 from testkit.swarm.huggingface.families import write_tokenizer
 

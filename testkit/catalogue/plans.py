@@ -22,7 +22,7 @@ from murmura.node.stored.forecast.memory import Memory, idle_gpu_bytes
 from murmura.protocols.notes import Note, Say
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.training import Goal, RehearsalSpec
-from murmura.swarm.huggingface.packing import STAGED_TYPES
+from murmura.swarm.inputs.huggingface.packing import STAGED_TYPES
 from testkit.catalogue.memory import spec_of
 from testkit.catalogue.models import CATALOGUE
 

@@ -16,13 +16,13 @@ from murmura.node.commands.cli.entry import run
 from murmura.node.daemon.devices import process
 from murmura.node.daemon.training import gpu_watch
 from murmura.node.daemon.training.service import TrainingService
-from murmura.swarm.answers import general, questions
-from murmura.swarm.hosting import device
-from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.learner import sample
-from murmura.swarm.objectives import exam
-from murmura.swarm.rehearsal import rows
+from murmura.swarm.runtime.hosting import device
+from murmura.swarm.runtime.hosting.errors import DeviceError
+from murmura.swarm.runtime.hosting.module import HostedModule
+from murmura.swarm.training.answers import general, questions
+from murmura.swarm.training.learner import sample
+from murmura.swarm.training.objectives import exam
+from murmura.swarm.training.rehearsal import rows
 from testkit.node.losses import EXPLODED, inject_loss
 from testkit.node.processes import REPOSITORY
 from testkit.world.disk import Disks

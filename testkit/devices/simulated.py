@@ -19,7 +19,7 @@ from types import SimpleNamespace
 import torch
 from torch.utils import backend_registration
 
-from murmura.swarm.hosting import device
+from murmura.swarm.runtime.hosting import device
 from testkit.devices import autocast
 
 

@@ -10,7 +10,7 @@ from unittest.mock import patch
 import torch
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from murmura.swarm.huggingface.frozen import FrozenWeight
+from murmura.swarm.inputs.huggingface.frozen import FrozenWeight
 from testkit.devices.costs import Card, Timeline
 from testkit.devices.simulated import CARD, CPU, as_card, aten, map_nested, state
 
@@ -126,8 +126,8 @@ def tracing(card: Card):
     state.capacity = int(card.free_gib * 2**30)
     tracer = Tracer(card)
     replacements = {
-        "murmura.swarm.huggingface.attention.has_fused_kernel": _has_fused_kernel,
-        "murmura.swarm.huggingface.gpu_trials.works": lambda trial, device: True,
+        "murmura.swarm.inputs.huggingface.attention.has_fused_kernel": _has_fused_kernel,
+        "murmura.swarm.inputs.huggingface.gpu_trials.works": lambda trial, device: True,
         "testkit.devices.simulated.state.allocate": tracer.allocate,
         "torch.tensor": _tensor,
         "torch.nn.functional.scaled_dot_product_attention": _attention,

@@ -7,8 +7,8 @@ from typing import Any
 import trio
 
 from murmura.protocols.ids import RunID
-from murmura.swarm.state.abandoned import Abandoned
-from murmura.swarm.state.best import BestStore
+from murmura.swarm.runtime.state.abandoned import Abandoned
+from murmura.swarm.runtime.state.best import BestStore
 
 
 class NothingKept:

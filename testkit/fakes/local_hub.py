@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote, urlsplit
 
-from murmura.swarm.state.checksums import sha256_of
+from murmura.swarm.runtime.state.checksums import sha256_of
 
 NAME: Final = "local/corpus"
 MODEL: Final = "local/model"

@@ -29,13 +29,13 @@ from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.run import ByteTransformerSpec, RunSpec, TextSpec
 from murmura.protocols.state_calls import STATE_SERVICE
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.calls.rates import UNLIMITED
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import CheckpointStore, RunContext
 from murmura.swarm.mode_info import NodeOptions
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.transfer import Snapshots
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.calls.rates import UNLIMITED
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.transfer import Snapshots
 from testkit.fakes.host import MemoryNetwork
 from testkit.fakes.keeper import NothingKept
 from testkit.fakes.signer import SeededSigner

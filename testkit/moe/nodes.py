@@ -19,10 +19,10 @@ from murmura.protocols.moe.messages import EXPERT_SERVICE
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.replies import Hello
 from murmura.protocols.run import SgdSpec
-from murmura.swarm.calls import Answer, Caller, Guard, Incoming
-from murmura.swarm.calls.endpoints import Endpoint, Endpoints
-from murmura.swarm.calls.rates import UNLIMITED
-from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.runtime.calls import Answer, Caller, Guard, Incoming
+from murmura.swarm.runtime.calls.endpoints import Endpoint, Endpoints
+from murmura.swarm.runtime.calls.rates import UNLIMITED
+from murmura.swarm.runtime.hosting.compute import ComputeThread
 from testkit.fakes.directory import MemoryDht
 from testkit.fakes.host import MemoryHost, MemoryNetwork
 from testkit.fakes.signer import SeededSigner

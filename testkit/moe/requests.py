@@ -16,8 +16,8 @@ from murmura.protocols.moe.messages import (
     encode_message,
 )
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.swarm.calls import Answer, CallError
-from murmura.swarm.tensors.wire import from_wire, to_wire
+from murmura.swarm.runtime.calls import Answer, CallError
+from murmura.swarm.runtime.tensors.wire import from_wire, to_wire
 from testkit.moe.nodes import WIDTH, Node
 from testkit.patience import PATIENCE_S
 

@@ -2,9 +2,9 @@
 
 import itertools
 
-from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.learner.learner import Learner
 from murmura.swarm.pipeline.stage.model import HostedStage
+from murmura.swarm.runtime.hosting.module import HostedModule
+from murmura.swarm.training.learner.learner import Learner
 
 EXPLODED = 1e5
 

@@ -24,7 +24,7 @@ from murmura.node.machine.timekeeping import Timekeeping
 from murmura.node.stored.run.membership import resolve
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
-from murmura.swarm.calls.endpoints import SHORT
+from murmura.swarm.runtime.calls.endpoints import SHORT
 from testkit.fakes.directory import MemoryDht
 from testkit.fakes.host import MemoryNetwork
 

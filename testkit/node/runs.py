@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.legacy.text import read_text
 
 
 def write_run(folder: Path, *, text_sha256: str, stages: int = 3, steps: int = 2) -> Path:

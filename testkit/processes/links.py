@@ -20,7 +20,7 @@ from typing import Final
 
 import trio
 
-from murmura.swarm.system.readings import family
+from murmura.swarm.runtime.system.readings import family
 from testkit.node.processes import Daemon
 
 _CHUNK: Final = 64 * 1024

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.machine.control.local import MURMURA, LocalNode
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.legacy.text import read_text
 
 PATTERN: Final = "{stdlib}/*.py"
 RUN: Final = """

@@ -93,7 +93,7 @@ _HOST: Final = "murmura.swarm.pipeline.stage.host:StageHost"
 _TRAINER: Final = "murmura.swarm.pipeline.trainer.shell:TrainerShell"
 _REDUCTION: Final = "murmura.swarm.pipeline.reduction.all_reduce:Reduction"
 _PEER: Final = "murmura.swarm.pipeline.peer:PipelinePeer"
-_CASTS: Final = "murmura.swarm.calls.casts:Outboxes"
+_CASTS: Final = "murmura.swarm.runtime.calls.casts:Outboxes"
 
 POINTS: Final = (
     # A member that serves a microbatch.
@@ -108,7 +108,7 @@ POINTS: Final = (
     Point("backward wanted", _TRAINER, "_ask_stage", "before", _asks("backward")),
     # A member that reduces.
     Point("reduction asked", _PEER, "_start_reduce", "before"),
-    Point("gradient sent", "murmura.swarm.calls.service:Service", "_send_reply", "after", _gives),
+    Point("gradient sent", "murmura.swarm.runtime.calls.service:Service", "_send_reply", "after", _gives),
     Point("gradient received", _REDUCTION, "_pull", "after", _pulls(summed=False)),
     Point("sum received", _REDUCTION, "_pull", "after", _pulls(summed=True)),
     Point("reduced", _REDUCTION, "reduce", "after"),

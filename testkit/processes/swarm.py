@@ -11,7 +11,7 @@ from typing import Any
 
 from murmura.node.errors import NodeError
 from murmura.protocols.pipeline.view import Record
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.legacy.text import read_text
 from murmura.swarm.pipeline.recovery.journal import read_journal
 from testkit.node.processes import Daemon, daemons
 from testkit.patience import PATIENCE_S

@@ -1,4 +1,4 @@
-"""Two nodes on a network in memory, for the tests of swarm.calls."""
+"""Two nodes on a network in memory, for the tests of swarm.runtime.calls."""
 
 from __future__ import annotations
 
@@ -15,9 +15,17 @@ from murmura.protocols.handshake import protocol_of
 from murmura.protocols.ports import Stream
 from murmura.protocols.replies import Hello
 from murmura.protocols.schema import encode
-from murmura.swarm.calls import Answer, Caller, Guard, Incoming, MinimumRate, Service, WireTensor
-from murmura.swarm.calls.channel import Channel
-from murmura.swarm.calls.traffic import Traffic
+from murmura.swarm.runtime.calls import (
+    Answer,
+    Caller,
+    Guard,
+    Incoming,
+    MinimumRate,
+    Service,
+    WireTensor,
+)
+from murmura.swarm.runtime.calls.channel import Channel
+from murmura.swarm.runtime.calls.traffic import Traffic
 from testkit.fakes.host import MemoryHost, MemoryNetwork
 from testkit.fakes.signer import SeededSigner
 

@@ -5,11 +5,11 @@ from dataclasses import replace
 import torch
 
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.swarm.learner.batch import tensors_of
 from murmura.swarm.pipeline.stage.model import open_stage
 from murmura.swarm.pipeline.trainer.data import load_dataset
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.shapes import has_length
+from murmura.swarm.training.learner.batch import tensors_of
 
 
 def with_table(run, **keys):

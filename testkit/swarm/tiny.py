@@ -9,8 +9,8 @@ from torch import Tensor
 
 from murmura.protocols.pipeline.settings import PipelineSpec
 from murmura.protocols.run import AdamWSpec, ByteTransformerSpec, RunSpec, TextSpec, TrainingSpec
-from murmura.swarm.data.legacy.sampler import Dataset
-from murmura.swarm.data.sequences import TokenBatch
+from murmura.swarm.inputs.data.legacy.sampler import Dataset
+from murmura.swarm.inputs.data.sequences import TokenBatch
 from murmura.swarm.pipeline.trainer.data import dataset_of
 
 # Tiny tensors gain nothing from a second core, and torch's threads stall when another program keeps it busy.

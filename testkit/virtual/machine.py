@@ -11,9 +11,9 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.collective.recipe import Cost
-from murmura.swarm.learner.batch import Batch
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import Correction, TrainedBatch
+from murmura.swarm.training.learner.batch import Batch
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.model import Correction, TrainedBatch
 
 T = TypeVar("T")
 

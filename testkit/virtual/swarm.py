@@ -26,17 +26,17 @@ from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import Hello
 from murmura.protocols.run import RunSpec
-from murmura.swarm.averaging.all_reduce import Averager
-from murmura.swarm.calls import Caller, Guard, Rates
-from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.collective.assembly import choose_parts, open_peer
 from murmura.swarm.collective.hooks import CollectiveHooks
 from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.learner.task import Task, open_task
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
-from murmura.swarm.resources import Resources
+from murmura.swarm.runtime.averaging.all_reduce import Averager
+from murmura.swarm.runtime.calls import Caller, Guard, Rates
+from murmura.swarm.runtime.calls.endpoints import Endpoints
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.training.learner.task import Task, open_task
 from testkit.fakes.host import MemoryNetwork
 from testkit.fakes.signer import SeededSigner
 from testkit.virtual.machine import TimedLearner, VirtualThread, run_inline
@@ -231,7 +231,7 @@ def run_virtually(main: Callable[..., Awaitable[T]], *args: Any, seed: int) -> T
         mock.patch("trio.to_thread.run_sync", run_inline),
         mock.patch("trio._path.run_sync", run_inline),
         # Scoring has a limit in real time, which would make the result depend on the machine.
-        mock.patch("murmura.swarm.answers.sampled.SECONDS_MIN", math.inf),
+        mock.patch("murmura.swarm.training.answers.sampled.SECONDS_MIN", math.inf),
         # trio's hooks for a seeded scheduler, which pytest-trio uses too.
         mock.patch("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True),
         mock.patch("trio._core._run._r", random.Random(seed)),

@@ -8,8 +8,8 @@ from unittest import mock
 
 from torch import Tensor
 
-from murmura.swarm.learner.batch import Batch
-from murmura.swarm.learner.learner import Learner
+from murmura.swarm.training.learner.batch import Batch
+from murmura.swarm.training.learner.learner import Learner
 from testkit.world import threads
 from testkit.world.node import Node
 from testkit.world.processes import CURRENT

@@ -18,7 +18,7 @@ from unittest import mock
 
 import trio
 
-from murmura.swarm.hosting import progress
+from murmura.swarm.runtime.hosting import progress
 from testkit.world import threads
 
 KILLED: Final = 137
@@ -50,7 +50,7 @@ class Process:
         self.computed_s = 0.0
         """The same, with or without gradients."""
         self.chunks_done = 0
-        """See `swarm.hosting.progress.chunks_done`."""
+        """See `swarm.runtime.hosting.progress.chunks_done`."""
         self.stdin = io.StringIO()
         self.stdout = ""
         self.stderr = ""

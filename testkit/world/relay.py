@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from murmura.node.daemon.relay.services import RelayServices
 from murmura.protocols.relay_access import SECRET_BYTES, RelayLocation, RelayToken
-from murmura.swarm.calls import Rates
+from murmura.swarm.runtime.calls import Rates
 from testkit.fakes.signer import SeededSigner
 from testkit.world import threads
 from testkit.world.internet import Internet

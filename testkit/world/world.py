@@ -39,7 +39,7 @@ _LIBRARIES: Final = (
 )
 _SMALL_SCALE: Final = {
     "murmura.swarm.collective.workloads.prefetch._MARGIN_TOKENS": 128,
-    "murmura.swarm.learner.sample.LENGTH_BYTES": 4,
+    "murmura.swarm.training.learner.sample.LENGTH_BYTES": 4,
 }
 """As in a real run, the look-ahead is much less than a shard, and a sample costs less than a step."""
 _CORE_FLOPS: Final = 5e10

@@ -22,11 +22,11 @@ from murmura.protocols.verification.messages import (
     encode_message,
 )
 from murmura.protocols.verification.statements import sign
-from murmura.swarm.averaging.all_reduce import Averager
-from murmura.swarm.averaging.exchange import Exchange, _hash, digest_of
-from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
-from murmura.swarm.verification.kept import Kept
-from murmura.swarm.verification.verifier import Verifier
+from murmura.swarm.collective.verification.kept import Kept
+from murmura.swarm.collective.verification.verifier import Verifier
+from murmura.swarm.runtime.averaging.all_reduce import Averager
+from murmura.swarm.runtime.averaging.exchange import Exchange, _hash, digest_of
+from murmura.swarm.runtime.calls import Answer, Incoming, Refusal, WireTensor
 from testkit.attacks.gradients import Attack, FlippedSteps
 from testkit.fakes.signer import SeededSigner
 from tests.attacks.swarm import RUN, SPEC, TASK, Kind

@@ -25,19 +25,19 @@ from murmura.protocols.run import (
     TrainingSpec,
 )
 from murmura.protocols.verification.evidence import Proven, examine_untrusted
-from murmura.swarm.averaging.all_reduce import Averager
-from murmura.swarm.calls import Guard, Rates
-from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.collective.assembly import choose_parts, open_peer
 from murmura.swarm.collective.hooks import CollectiveHooks
 from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.collective.verification.verifier import Verifier
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
-from murmura.swarm.resources import open_resources
-from murmura.swarm.verification.verifier import Verifier
+from murmura.swarm.runtime.averaging.all_reduce import Averager
+from murmura.swarm.runtime.calls import Guard, Rates
+from murmura.swarm.runtime.calls.endpoints import Endpoints
+from murmura.swarm.runtime.resources import open_resources
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit import virtual_time
 from testkit.fakes.host import MemoryNetwork
 from testkit.fakes.signer import SeededSigner

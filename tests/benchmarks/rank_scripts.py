@@ -12,7 +12,7 @@ from torch import nn
 import murmura
 from benchmarks.multi_device.script import wrap
 from murmura.node.commands.script import lockstep
-from murmura.swarm.hosting import spool
+from murmura.swarm.runtime.hosting import spool
 
 CASE, WRAPPER, FOLDER, RANK = sys.argv[1], sys.argv[2], Path(sys.argv[3]), int(sys.argv[4])
 if dist.is_torchelastic_launched():

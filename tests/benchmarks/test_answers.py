@@ -3,10 +3,10 @@
 import itertools
 
 from benchmarks.answers.scoring import GENERAL
-from murmura.swarm.answers.general import expected_words, is_known
-from murmura.swarm.answers.questions import Question
-from murmura.swarm.answers.words import words_of
-from murmura.swarm.rehearsal.rows import conversations
+from murmura.swarm.training.answers.general import expected_words, is_known
+from murmura.swarm.training.answers.questions import Question
+from murmura.swarm.training.answers.words import words_of
+from murmura.swarm.training.rehearsal.rows import conversations
 
 
 def test_rehearsal_the_score_and_the_benchmark_share_no_question():

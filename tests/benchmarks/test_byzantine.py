@@ -19,7 +19,7 @@ from benchmarks.byzantine.cases import (
 )
 from benchmarks.byzantine.report import figures
 from benchmarks.byzantine.verified import SILENT
-from murmura.swarm.learner.task import Batch
+from murmura.swarm.training.learner.task import Batch
 from testkit.attacks.gradients import ATTACKS, DELAY, LOUD, Delayed, flipped
 
 

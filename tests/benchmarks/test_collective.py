@@ -13,7 +13,7 @@ from benchmarks.collective.population import Population
 from benchmarks.collective.report import figures
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, TrainingSpec
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.task import open_task
 
 RUN = RunSpec(
     name="tiny",

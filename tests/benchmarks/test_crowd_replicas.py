@@ -7,8 +7,8 @@ import torch
 
 from benchmarks.crowd.replicas import final_loss, setup_of
 from benchmarks.scaling.runs import PYTHON_SOURCE
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.virtual.runs import new_file, parsed
 
 

@@ -12,8 +12,8 @@ from benchmarks.finetune.__main__ import TEST_ROWS, TRAIN_ROWS, broken_bounds, m
 from benchmarks.finetune.data import copy_rows
 from benchmarks.real_models.nodes import write_run
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.data.corpus.order import sample_at
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.inputs.data.corpus.order import sample_at
+from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.node.processes import REPOSITORY
 from testkit.swarm.huggingface.families import write_family
 

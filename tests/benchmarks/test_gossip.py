@@ -14,11 +14,11 @@ from benchmarks.gossip.swarm import Curve, Swarm, names
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.gossip.topology import Topology
 from murmura.protocols.run import MlpSpec
-from murmura.swarm.data.digits import read_digits
-from murmura.swarm.data.partition import partition
-from murmura.swarm.data.samples import Split, standardised
-from murmura.swarm.models.classifier_sizes import SampleShape
-from murmura.swarm.models.mlp import build
+from murmura.swarm.inputs.data.digits import read_digits
+from murmura.swarm.inputs.data.partition import partition
+from murmura.swarm.inputs.data.samples import Split, standardised
+from murmura.swarm.inputs.models.classifier_sizes import SampleShape
+from murmura.swarm.inputs.models.mlp import build
 
 SPEC = MlpSpec(kind="mlp", layers=3, width=16)
 torch.set_num_threads(1)

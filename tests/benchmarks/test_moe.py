@@ -13,8 +13,8 @@ from benchmarks.moe.trainers import ADAM, Condition, Outcome, Run, Sizes, block
 from murmura.moe.calls.server import build_expert
 from murmura.moe.trunk.layer import RemoteMixtureOfExperts
 from murmura.protocols.moe.uid import Grid
-from murmura.swarm.data.digits import read_digits
-from murmura.swarm.data.samples import Split, standardised
+from murmura.swarm.inputs.data.digits import read_digits
+from murmura.swarm.inputs.data.samples import Split, standardised
 
 FEW = Sizes(width=8, trainers=8, batch=4, samples=160, compute_s=0.5, looks=2)
 torch.set_num_threads(1)

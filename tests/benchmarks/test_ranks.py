@@ -11,7 +11,7 @@ import pytest
 
 from benchmarks.multi_device import daemons as measured
 from benchmarks.multi_device import scripts
-from murmura.swarm.system.readings import family, is_alive
+from murmura.swarm.runtime.system.readings import family, is_alive
 from testkit.node.processes import REPOSITORY, Daemon, daemons, environment, murmura
 from testkit.patience import PATIENCE_S
 from testkit.processes import homes

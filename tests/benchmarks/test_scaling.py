@@ -8,8 +8,8 @@ import pytest
 from benchmarks.scaling.baseline import length_to_reach
 from benchmarks.scaling.swarm import VirtualSwarm
 from murmura.protocols.collective.recipe import Cost
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.virtual.runs import new_file, parsed
 
 

@@ -13,7 +13,7 @@ from benchmarks.pretraining.steps import STEPS, read_steps, tokens_repeated
 from benchmarks.utilization.records import RECORDS, SAMPLE_S
 from murmura.node.machine.control.local import MURMURA, LocalNode
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.kinds.opening import open_text
+from murmura.swarm.inputs.kinds.opening import open_text
 from testkit.fakes.local_hub import published_hashes
 from testkit.swarm.data.shards.corpora import write_corpus, write_tokenizer
 from tests.processes.amending import until

@@ -18,10 +18,10 @@ from benchmarks.week.plans import Pair, Plan
 from benchmarks.week.week import play_events, play_week
 from murmura.node.errors import NodeError
 from murmura.swarm.collective.defences.scoring import Harm
-from murmura.swarm.export import single_file
-from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.hosting.progress import advance
 from murmura.swarm.mode import Handover
+from murmura.swarm.results.export import single_file
+from murmura.swarm.runtime.hosting.module import HostedModule
+from murmura.swarm.runtime.hosting.progress import advance
 from testkit.attacks.stages import FAULTS
 from testkit.world.faulty_stages import set_fault
 from testkit.world.kinds import KINDS
@@ -73,7 +73,7 @@ def scaled_steps(factor):
     return lambda hosted, gradient, *, rate: apply(hosted, gradient, rate=factor * rate)
 
 
-STEP = "swarm.hosting.module.HostedModule.apply"
+STEP = "swarm.runtime.hosting.module.HostedModule.apply"
 BUGS = {
     "silent_losses": (
         during("stop", "evening"),
@@ -83,7 +83,10 @@ BUGS = {
         },
     ),
     "unfinished": (Plan("gossip", "job"), {"node.daemon.completion.job.Job.run": forever}),
-    "models_differing": (GOSSIP, {"swarm.export.writing.write_tensors": drifting_exports(0)}),
+    "models_differing": (
+        GOSSIP,
+        {"swarm.results.export.writing.write_tensors": drifting_exports(0)},
+    ),
     "false_health_reports": (GOSSIP, {"protocols.health.Health.problem": lambda *_: "injected"}),
     "silent_stalls": (
         during("kill_all", "evening"),
@@ -91,7 +94,7 @@ BUGS = {
     ),
     "damaged_results": (
         dataclasses.replace(GOSSIP, after_the_end=(Pair("stop", "return"),)),
-        {"swarm.export.writing.write_tensors": drifting_exports(3)},
+        {"swarm.results.export.writing.write_tensors": drifting_exports(3)},
     ),
     "failed_exports": (
         during("stop", "pause"),

@@ -15,7 +15,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from murmura.node.http.metrics import Metrics, metric_units
 from murmura.node.modes import MODES
-from murmura.swarm.state.cadence import LOSS_MAX_S
+from murmura.swarm.runtime.state.cadence import LOSS_MAX_S
 from testkit.patience import PATIENCE_S
 from tests.node.http.statuses import full_status
 

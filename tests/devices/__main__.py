@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import torch
 
-from murmura.swarm.hosting.device import gpus
+from murmura.swarm.runtime.hosting.device import gpus
 
 if not (gpus() or torch.mps.is_available()):
     sys.exit("No tests were run: PyTorch finds no GPU. If there is one, `murmura doctor` says why.")

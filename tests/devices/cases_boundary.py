@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 import torch
 
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.shapes import output_spec
+from murmura.swarm.runtime.hosting.compute import ComputeThread
 from testkit.swarm.pipeline.transfer.samples import run_with
 from tests.devices.card import NAME
 

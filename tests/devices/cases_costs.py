@@ -3,13 +3,13 @@
 import pytest
 import torch
 
-from murmura.swarm.hosting.speedups import Speedups
-from murmura.swarm.huggingface import gpu_layers
-from murmura.swarm.learner.batch import tensors_of
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.inputs.huggingface import gpu_layers
 from murmura.swarm.pipeline.stage.model import open_stage
 from murmura.swarm.pipeline.trainer.data import load_dataset
+from murmura.swarm.runtime.hosting.speedups import Speedups
+from murmura.swarm.training.learner.batch import tensors_of
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.devices.costs import CARDS
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.huggingface.folders import make_folder

@@ -13,12 +13,12 @@ from torch import nn
 from murmura.node.commands.doctor.gpu_check import check_gpus
 from murmura.node.machine.host import gpu_memory
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.device import find_device, find_devices, free_bytes, precision
-from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.hosting.progress import Activity, watch_layers
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.device import find_device, find_devices, free_bytes, precision
+from murmura.swarm.runtime.hosting.errors import DeviceError
+from murmura.swarm.runtime.hosting.progress import Activity, watch_layers
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.swarm.learner.runs import RUN
 from tests.devices.card import CARD, NAME, SETTING
 

@@ -1,9 +1,9 @@
 """Cached decoding on the simulated accelerator, with kept parameters on it or on the host."""
 
 from murmura.protocols.run import ByteTransformerSpec
-from murmura.swarm.huggingface.opening import describe
-from murmura.swarm.kinds.models.registry import build_stage
-from murmura.swarm.staged_inference import decoder
+from murmura.swarm.inputs.huggingface.opening import describe
+from murmura.swarm.inputs.kinds.models.registry import build_stage
+from murmura.swarm.results.staged_inference import decoder
 from testkit.swarm.huggingface.families import write_family
 from testkit.swarm.staged_inference.decoding import TOKENS, check
 from tests.devices.card import NAME

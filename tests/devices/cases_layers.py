@@ -4,14 +4,14 @@ import pytest
 import torch
 import transformers
 
-from murmura.swarm.hosting.device import find_device, precision, relative_error
-from murmura.swarm.hosting.scaled_rows import float16_linear
-from murmura.swarm.huggingface import expert_batches, gpu_layers, gpu_trials
-from murmura.swarm.huggingface.causal_lm import bare
-from murmura.swarm.huggingface.frozen import freeze, operand
-from murmura.swarm.huggingface.grouped import grouped_product
-from murmura.swarm.huggingface.loading import Target
-from murmura.swarm.huggingface.text_model import open_folder
+from murmura.swarm.inputs.huggingface import expert_batches, gpu_layers, gpu_trials
+from murmura.swarm.inputs.huggingface.causal_lm import bare
+from murmura.swarm.inputs.huggingface.frozen import freeze, operand
+from murmura.swarm.inputs.huggingface.grouped import grouped_product
+from murmura.swarm.inputs.huggingface.loading import Target
+from murmura.swarm.inputs.huggingface.text_model import open_folder
+from murmura.swarm.runtime.hosting.device import find_device, precision, relative_error
+from murmura.swarm.runtime.hosting.scaled_rows import float16_linear
 from testkit.swarm.data.corpus.runs import faq, new, pairs, write_rows
 from testkit.swarm.huggingface.experts import mixture, trained
 from testkit.swarm.huggingface.folders import SIZES, make_folder
@@ -29,7 +29,7 @@ TRIALS = gpu_trials.float16_products, gpu_trials.fused_norms, gpu_trials.batched
 def small_products_count(monkeypatch):
     monkeypatch.setattr(gpu_layers, "_SCALED_WORK_MIN", -1e9)
     monkeypatch.setattr(expert_batches, "GPU_WIDENED_ELEMENTS", 40_000)
-    monkeypatch.setattr("murmura.swarm.hosting.device._LARGE_ELEMENTS", 0)
+    monkeypatch.setattr("murmura.swarm.runtime.hosting.device._LARGE_ELEMENTS", 0)
 
 
 def results(network, device):

@@ -8,10 +8,10 @@ import torch
 from murmura.node.stored.forecast.memory import forecasts
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.speedups import Speedups
-from murmura.swarm.learner.task import open_task
-from murmura.swarm.learner.workers.opening import open_learner
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.speedups import Speedups
+from murmura.swarm.training.learner.task import open_task
+from murmura.swarm.training.learner.workers.opening import open_learner
 from testkit.swarm.huggingface.lean import lean_run, learner_of, momentum_vector, with_optimizer
 from tests.devices.card import NAME
 

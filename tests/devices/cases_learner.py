@@ -9,9 +9,9 @@ import pytest
 import torch
 
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.hosting.speedups import Speedups
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.runtime.hosting.speedups import Speedups
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.node.pretrained_runs import write_run
 from testkit.swarm.huggingface.folders import make_folder
 from tests.devices.card import NAME

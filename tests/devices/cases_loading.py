@@ -5,9 +5,9 @@ from functools import partial
 import pytest
 import torch
 
-from murmura.swarm.hosting import device
-from murmura.swarm.huggingface import conversion, quantization, widening
-from murmura.swarm.huggingface.quantization import dequantize, quantize, quantize_matrix
+from murmura.swarm.inputs.huggingface import conversion, quantization, widening
+from murmura.swarm.inputs.huggingface.quantization import dequantize, quantize, quantize_matrix
+from murmura.swarm.runtime.hosting import device
 from tests.devices.card import CARD, NAME, SETTING
 
 SEEDED = torch.Generator().manual_seed(0)

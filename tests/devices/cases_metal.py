@@ -9,8 +9,8 @@ from murmura.node.commands.doctor.gpu_check import check_gpus
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.run_file.reading import check_node_options, options_of, read_run_file
-from murmura.swarm.hosting import device
-from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.runtime.hosting import device
+from murmura.swarm.runtime.hosting.errors import DeviceError
 from tests.devices.card import CARD, NAME
 from tests.devices.nodes import train_on
 from tests.devices.runs import TABLES, write_run

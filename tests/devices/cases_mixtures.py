@@ -4,8 +4,8 @@ import pytest
 import torch
 
 from murmura.protocols.run.optimizer import MuonSpec
-from murmura.swarm.hosting.device import precision
-from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.runtime.hosting.device import precision
+from murmura.swarm.runtime.hosting.module import HostedModule
 from testkit.swarm.huggingface.experts import TOKENS, mixture, trained
 from tests.devices.card import CARD
 

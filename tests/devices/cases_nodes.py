@@ -9,7 +9,7 @@ import torch
 
 import murmura
 from murmura.node.commands.script.attach import attach
-from murmura.swarm.learner.sample import Turns
+from murmura.swarm.training.learner.sample import Turns
 from testkit.contract import runs as contract_runs
 from testkit.node.collective_runs import play, train, until
 from testkit.node.script import scripts

@@ -9,8 +9,8 @@ import torch
 from murmura.protocols.collective.scores import SAME_DATA
 from murmura.swarm.collective.defences.scoring import Scorer
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.hosting.device import needs_float16
-from murmura.swarm.learner.perturbation import Perturbation
+from murmura.swarm.runtime.hosting.device import needs_float16
+from murmura.swarm.training.learner.perturbation import Perturbation
 from testkit.swarm.learner.runs import RUN
 from tests.devices.card import CARD, NAME
 from tests.devices.learners import byte_run, learner_of

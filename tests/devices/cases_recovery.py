@@ -10,10 +10,10 @@ from murmura.node.machine.host import gpu_memory
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.forecast import memory as forecast
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.hosting import memory
-from murmura.swarm.learner import microbatches
-from murmura.swarm.learner.learner import Learner
 from murmura.swarm.pipeline.stage.model import open_stage
+from murmura.swarm.runtime.hosting import memory
+from murmura.swarm.training.learner import microbatches
+from murmura.swarm.training.learner.learner import Learner
 from testkit.node.collective_runs import play, train, until
 from testkit.node.host.machines import machine_with
 from tests.devices.card import NAME

@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 
 from murmura.protocols.run.training import RehearsalSpec
-from murmura.swarm.learner.batch import tensors_of
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.trainer.data import load_dataset
+from murmura.swarm.training.learner.batch import tensors_of
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.huggingface.folders import make_folder
 from tests.devices.card import NAME

@@ -6,11 +6,11 @@ import pytest
 import torch
 
 from murmura.protocols.validation import Validation
-from murmura.swarm.learner.answering import Examinee
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
-from murmura.swarm.state.best import BestStore
-from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
+from murmura.swarm.runtime.state.best import BestStore
+from murmura.swarm.runtime.state.best_files import WHOLE_MODEL, BestPart
+from murmura.swarm.training.learner.answering import Examinee
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.huggingface.folders import make_folder, transformers
 from tests.devices.card import NAME

@@ -7,11 +7,11 @@ import torch
 
 from murmura.node.commands.results.exported import open_export
 from murmura.node.errors import ConfigError
-from murmura.swarm.export.writing import describe, save_model
-from murmura.swarm.hosting.device import device_of
-from murmura.swarm.huggingface import stored
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.inputs.huggingface import stored
+from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.runtime.hosting.device import device_of
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.swarm.data.corpus.runs import new
 from testkit.swarm.huggingface.families import write_family
 from testkit.swarm.huggingface.gradients import write_data

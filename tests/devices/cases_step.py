@@ -10,14 +10,14 @@ import transformers
 
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.run import AdamWSpec
-from murmura.swarm.hosting import flat
-from murmura.swarm.hosting.adamw import FlatAdamW
-from murmura.swarm.hosting.adamw8 import FlatAdamW8
-from murmura.swarm.huggingface.causal_lm import CausalLm
-from murmura.swarm.huggingface.loss import example_losses
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
-from murmura.swarm.models import footprint
+from murmura.swarm.inputs.huggingface.causal_lm import CausalLm
+from murmura.swarm.inputs.huggingface.loss import example_losses
+from murmura.swarm.inputs.models import footprint
+from murmura.swarm.runtime.hosting import flat
+from murmura.swarm.runtime.hosting.adamw import FlatAdamW
+from murmura.swarm.runtime.hosting.adamw8 import FlatAdamW8
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.node.pretrained_runs import write_run
 from testkit.swarm.huggingface.folders import make_folder
 from testkit.swarm.learner.runs import RUN
@@ -55,7 +55,7 @@ def test_packed_examples_take_one_attention_call_per_layer(
     card, monkeypatch, kind, examples, groups
 ):
     if groups > 1:
-        monkeypatch.setattr("murmura.swarm.hosting.device._LARGE_ELEMENTS", 0)
+        monkeypatch.setattr("murmura.swarm.runtime.hosting.device._LARGE_ELEMENTS", 0)
     config = transformers.CONFIG_MAPPING[kind](
         vocab_size=20,
         hidden_size=16,

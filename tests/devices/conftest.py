@@ -4,7 +4,7 @@ import gc
 
 import pytest
 
-from murmura.swarm.hosting import device
+from murmura.swarm.runtime.hosting import device
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from murmura.node.commands.cli.entry import run
-from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.runtime.hosting.module import HostedModule
 from tests.devices.simulated import state
 
 

@@ -1,9 +1,9 @@
 """Learners of a tiny byte model."""
 
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.hosting.speedups import Speedups
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.runtime.hosting.speedups import Speedups
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from tests.devices.runs import write_run
 
 

@@ -6,7 +6,7 @@ A case is skipped when it sets a fault or reads a counter that only the simulati
 import pytest
 import torch
 
-from murmura.swarm.hosting import device
+from murmura.swarm.runtime.hosting import device
 
 SETTING = "mps" if torch.mps.is_available() else "cuda"
 NAME = device.gpu_named(SETTING)

@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from murmura.node.errors import NodeError
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.legacy.text import read_text
 from testkit.node.processes import Daemon
 from testkit.patience import PATIENCE_S
 

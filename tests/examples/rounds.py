@@ -8,12 +8,12 @@ import torch.nn.functional as F
 from sklearn.datasets import load_digits
 
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.averaging.clipping import clipped_mean
-from murmura.swarm.averaging.codecs import CODECS
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.script.attached import ScriptLearner
-from murmura.swarm.tensors.wire import from_wire
+from murmura.swarm.runtime.averaging.clipping import clipped_mean
+from murmura.swarm.runtime.averaging.codecs import CODECS
+from murmura.swarm.runtime.tensors.wire import from_wire
+from murmura.swarm.training.script.attached import ScriptLearner
 
 _X, _Y = load_digits(return_X_y=True)
 DIGITS = torch.cat([torch.tensor(_X) / 8 - 1, torch.tensor(_Y)[:, None]], dim=1).float()

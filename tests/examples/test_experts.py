@@ -6,7 +6,7 @@ import pytest
 import torch
 import torch.nn.functional as F
 
-from murmura.swarm.expert_library.merging import merge_nearest
+from murmura.swarm.results.expert_library.merging import merge_nearest
 from testkit.swarm.expert_library.library import Members, rows_of
 from tests.examples.loading import example
 

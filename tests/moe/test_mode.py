@@ -12,10 +12,10 @@ import torch
 from murmura.moe.huggingface.rows import RowCodec, Rows
 from murmura.moe.mode import MoeMode
 from murmura.node.machine.host.identity import verify_signature
-from murmura.swarm.calls import Guard
-from murmura.swarm.calls.rates import UNLIMITED
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.runtime.calls import Guard
+from murmura.swarm.runtime.calls.rates import UNLIMITED
 from testkit.fakes.signer import SeededSigner
 from testkit.moe.keepers import MODEL, SPEC, SPEC_OF_RUN
 

@@ -12,7 +12,7 @@ from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.amendments.chain import Signed
 from murmura.swarm.collective.mode import CollectiveMode
-from murmura.swarm.state.start import PARAMETERS_SUFFIX
+from murmura.swarm.runtime.state.start import PARAMETERS_SUFFIX
 from testkit.node import nodes, short_runs
 from testkit.node.collective_runs import finished, play, until
 from testkit.node.owners import security_table

@@ -16,7 +16,7 @@ from murmura.protocols.pipeline.copies import rounds
 from murmura.swarm.pipeline.mode import PipelineMode
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from murmura.swarm.pipeline.trainer.data import load_dataset
-from murmura.swarm.staged_inference.samples import Samples
+from murmura.swarm.results.staged_inference.samples import Samples
 from testkit import virtual_time
 from testkit.node import short_runs
 from testkit.node.nodes import invite_of, open_world

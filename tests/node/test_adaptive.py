@@ -17,8 +17,8 @@ from murmura.protocols.collective.plan import Standby, to_bytes
 from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.replica import history
 from murmura.swarm.collective.replica import replica as replica
-from murmura.swarm.state.checkpoint import FOLDER, scan
-from murmura.swarm.state.start import whole_starts
+from murmura.swarm.runtime.state.checkpoint import FOLDER, scan
+from murmura.swarm.runtime.state.start import whole_starts
 from testkit.node.collective_runs import finished, play, until
 from testkit.node.losses import EXPLODED, inject_loss
 from testkit.node.short_runs import export, measured_loss, start

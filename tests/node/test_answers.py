@@ -12,7 +12,7 @@ from murmura.node.commands.cli.commands.new import run_file_for
 from murmura.node.commands.cli.entry import run as cli
 from murmura.node.daemon.monitoring.status import one_line
 from murmura.node.stored.run.last_run import keep_last_run
-from murmura.swarm.answers import general, sampled
+from murmura.swarm.training.answers import general, sampled
 from testkit.node.collective_runs import finished, play, train, until
 from testkit.node.nodes import invite_of
 from testkit.swarm.data.corpus.runs import edited, write_rows

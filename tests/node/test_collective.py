@@ -13,8 +13,8 @@ from murmura.node.daemon.training.service import TrainingService
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.replica import OUTER
-from murmura.swarm.state.checkpoint import FOLDER, scan
-from murmura.swarm.state.start import whole_starts
+from murmura.swarm.runtime.state.checkpoint import FOLDER, scan
+from murmura.swarm.runtime.state.start import whole_starts
 from testkit.node.collective_runs import RUN, STEPS, finished, play, train, until
 from testkit.node.nodes import World, invite_of
 

@@ -6,8 +6,8 @@ import trio
 
 from murmura.protocols.amendments.standing import Standing
 from murmura.swarm.collective.mode import CollectiveMode
-from murmura.swarm.state.checkpoint import FOLDER, scan
-from murmura.swarm.state.checkpoint_tensors import load_checkpoint
+from murmura.swarm.runtime.state.checkpoint import FOLDER, scan
+from murmura.swarm.runtime.state.checkpoint_tensors import load_checkpoint
 from testkit.protocols.chains import OWNER
 from tests.node import adaptive_runs
 from tests.node.adaptive_runs import steps as steps

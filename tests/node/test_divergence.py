@@ -8,8 +8,8 @@ import trio
 from murmura.moe.calls.server import ExpertServer
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.divergence import HALTED
-from murmura.swarm.calls import Refusal
 from murmura.swarm.pipeline.stage.host import StageHost
+from murmura.swarm.runtime.calls import Refusal
 from testkit.node.collective_runs import finished, play, until
 from testkit.node.losses import EXPLODED, collapse_at_high_rates, inject_loss
 from testkit.node.owners import security_table

@@ -8,9 +8,9 @@ import torch
 from murmura.node.commands.results.draft import with_draft
 from murmura.node.commands.results.exported import open_export
 from murmura.node.errors import ConfigError
-from murmura.swarm.huggingface.decoding import DecoderCache, can_rewind
-from murmura.swarm.inference.completion import Completion
-from murmura.swarm.inference.sampling import Sampling
+from murmura.swarm.inputs.huggingface.decoding import DecoderCache, can_rewind
+from murmura.swarm.inputs.inference.completion import Completion
+from murmura.swarm.inputs.inference.sampling import Sampling
 from testkit.swarm.huggingface.families import write_family
 from testkit.swarm.huggingface.folders import make_folder, transformers
 

@@ -16,10 +16,10 @@ from murmura.node.daemon.monitoring.status import unhealthy_reasons
 from murmura.node.stored.checkpoints import files as checkpoint_files
 from murmura.protocols.ids import RunID
 from murmura.swarm.collective.mode import CollectiveMode
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.state.checkpoint import scan
-from murmura.swarm.state.checkpoint_tensors import load_checkpoint, write_checkpoint
-from murmura.swarm.state.part import PartFacts
+from murmura.swarm.runtime.state.checkpoint import scan
+from murmura.swarm.runtime.state.checkpoint_tensors import load_checkpoint, write_checkpoint
+from murmura.swarm.runtime.state.part import PartFacts
+from murmura.swarm.training.learner.learner import Learner
 from testkit.node.collective_runs import finished, play, until
 from testkit.node.losses import EXPLODED, inject_loss
 from testkit.node.short_runs import (

@@ -17,10 +17,10 @@ from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.run_file import create_run_file
 from murmura.node.errors import ConfigError
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.hub import with_all_weights
-from murmura.swarm.huggingface.text_model import open_folder
-from murmura.swarm.model_files.folder import shards_by_tensor
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.huggingface.hub import with_all_weights
+from murmura.swarm.inputs.huggingface.text_model import open_folder
+from murmura.swarm.inputs.model_files.folder import shards_by_tensor
 from testkit.fakes.local_hub import COMMIT, MODEL
 from testkit.node.collective_runs import play, train, until
 from testkit.node.hub_models import cache, write_sharded
@@ -28,7 +28,7 @@ from testkit.node.nodes import invite_of
 from testkit.swarm.data.corpus.runs import faq, write_rows
 from testkit.swarm.huggingface.published import update_json
 from testkit.swarm.huggingface.quantized import make_fp8, make_mxfp4, read_tensors, write_shards
-from tests.swarm.data.shards.conftest import serve as serve
+from tests.swarm.inputs.data.shards.conftest import serve as serve
 
 pytestmark = pytest.mark.slow
 

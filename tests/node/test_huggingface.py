@@ -9,7 +9,7 @@ import torch
 
 from murmura.node.commands.cli.commands.new import run_file_for
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.huggingface.adapters import load_adapters
+from murmura.swarm.inputs.huggingface.adapters import load_adapters
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from murmura.swarm.pipeline.trainer.data import load_dataset
 from testkit.node.collective_runs import play, train, until

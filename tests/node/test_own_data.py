@@ -23,8 +23,8 @@ from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.collective.workloads.fixed import FixedWorkload, QuotaWorkload
-from murmura.swarm.data.chat import derive
-from murmura.swarm.tokenizers.loading import load_tokenizer
+from murmura.swarm.inputs.data.chat import derive
+from murmura.swarm.inputs.tokenizers.loading import load_tokenizer
 from testkit.fakes.directory import MemoryDirectory
 from testkit.fakes.host import MemoryStream
 from testkit.node.collective_runs import finished, play, until

@@ -14,7 +14,7 @@ from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.amendments.chain import Signed
 from murmura.protocols.amendments.hold import permit_statement
-from murmura.swarm.files.sparse_model import SparseModel
+from murmura.swarm.inputs.files.sparse_model import SparseModel
 from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.reference import train_reference
 from murmura.swarm.pipeline.trainer.data import load_dataset

@@ -12,7 +12,7 @@ from murmura.node.daemon.handlers.generating import generation_commands
 from murmura.node.machine.control.server import ControlServer, listen
 from murmura.node.stored.run.last_run import keep_last_run
 from murmura.protocols.staged_inference.sessions import RefusedError
-from murmura.swarm.staged_inference.decoder import Decoder
+from murmura.swarm.results.staged_inference.decoder import Decoder
 from testkit.node.collective_runs import train, until
 from testkit.node.nodes import invite_of, open_world
 from testkit.node.pretrained_runs import write_run

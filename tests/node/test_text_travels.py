@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.data.legacy.documents import read_documents
+from murmura.swarm.inputs.data.legacy.documents import read_documents
 from testkit.node.collective_runs import play, train, until
 from testkit.node.nodes import World, invite_of
 from tests.node.text_runs import write_run

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from murmura.swarm.data.legacy.documents import read_documents
+from murmura.swarm.inputs.data.legacy.documents import read_documents
 
 RUN = """
 name = "letters"

@@ -7,7 +7,7 @@ import trio
 
 from murmura.node.daemon.participation.crediting import Crediting
 from murmura.node.daemon.training.starter import watch_beginning
-from murmura.swarm.state.abandoned import scan_abandoned
+from murmura.swarm.runtime.state.abandoned import scan_abandoned
 from testkit.node.collective_runs import train
 from testkit.node.nodes import invite_of
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from torch import nn
 
 from murmura.node.commands.cli.entry import run
-from murmura.swarm.hosting import progress
+from murmura.swarm.runtime.hosting import progress
 
 _advance = progress.advance
 

@@ -14,7 +14,7 @@ from testkit.node.hub_models import cache, write_sharded
 from testkit.node.processes import environment
 from testkit.patience import PATIENCE_S
 from testkit.swarm.data.corpus.runs import faq, write_rows
-from tests.swarm.data.shards.conftest import serve as serve
+from tests.swarm.inputs.data.shards.conftest import serve as serve
 
 pytestmark = pytest.mark.process
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from murmura.node import exit_codes
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.legacy.text import read_text
 from testkit.node.processes import Daemon, daemons
 
 pytestmark = [pytest.mark.process, pytest.mark.guard]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.state.checkpoint import FOLDER, scan
+from murmura.swarm.runtime.state.checkpoint import FOLDER, scan
 from testkit.node.processes import daemons
 from tests.devices.runs import TABLES, start, until, write_run
 

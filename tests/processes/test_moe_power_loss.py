@@ -13,7 +13,7 @@ import torch
 from safetensors.torch import load_file
 
 from murmura.node.machine.host.identity import Identity
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.legacy.text import read_text
 from testkit.node.processes import Daemon
 from testkit.processes.links import Links, open_links
 from testkit.processes.swarm import ProcessSwarm, process_swarm

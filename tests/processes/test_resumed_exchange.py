@@ -10,8 +10,8 @@ import pytest
 import torch
 
 from murmura.node.commands.cli import main
-from murmura.swarm.averaging.all_reduce import Averager
-from murmura.swarm.averaging.exchange import Exchange
+from murmura.swarm.runtime.averaging.all_reduce import Averager
+from murmura.swarm.runtime.averaging.exchange import Exchange
 from testkit.node.processes import daemons
 from testkit.processes.forked import ForkedDaemon
 from tests.devices.runs import until, write_run

@@ -16,12 +16,18 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Range, SchemaError, decode, encode
-from murmura.swarm.calls import Answer, CallError, CallTimeoutError, Incoming, PeerUnreachableError
-from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.mode_info import ModeInfo
-from murmura.swarm.presence import Presence
-from murmura.swarm.resources import Resources
+from murmura.swarm.runtime.calls import (
+    Answer,
+    CallError,
+    CallTimeoutError,
+    Incoming,
+    PeerUnreachableError,
+)
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.presence import Presence
+from murmura.swarm.runtime.resources import Resources
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

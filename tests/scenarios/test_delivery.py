@@ -12,7 +12,7 @@ from murmura.node.daemon.completion.receipts import DELIVERY
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.paths import default_state_dir
 from murmura.protocols.delivery import Receipt, claim
-from murmura.swarm.calls import CallError
+from murmura.swarm.runtime.calls import CallError
 from testkit.world.exports import model_hash
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play

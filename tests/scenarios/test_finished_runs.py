@@ -11,10 +11,10 @@ from safetensors.torch import load_file
 
 from murmura.node.daemon.training.ending import Ending
 from murmura.node.stored.runs import stored_runs
-from murmura.swarm.calls import Refusal
-from murmura.swarm.export.identity import model_hash
 from murmura.swarm.pipeline.copies.transfer import Uploads
-from murmura.swarm.state.final import FINAL, write_final
+from murmura.swarm.results.export.identity import model_hash
+from murmura.swarm.runtime.calls import Refusal
+from murmura.swarm.runtime.state.final import FINAL, write_final
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play
 

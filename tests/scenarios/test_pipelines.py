@@ -9,7 +9,7 @@ from unittest import mock
 import pytest
 import trio
 
-from murmura.swarm.files.sparse_model import SparseModel
+from murmura.swarm.inputs.files.sparse_model import SparseModel
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play
 

@@ -6,8 +6,8 @@ from unittest import mock
 import pytest
 import trio
 
-from murmura.swarm.huggingface import frozen
-from murmura.swarm.model_files.cache_folder import QUANTIZED
+from murmura.swarm.inputs.huggingface import frozen
+from murmura.swarm.inputs.model_files.cache_folder import QUANTIZED
 from testkit.world.kinds import Kind, Run
 from testkit.world.world import play
 

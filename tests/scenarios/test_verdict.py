@@ -3,8 +3,8 @@
 import pytest
 
 from murmura.node.stored.exports.destination import exported_step
-from murmura.swarm.answers import general
-from murmura.swarm.answers.stored import stored_overfitting
+from murmura.swarm.training.answers import general
+from murmura.swarm.training.answers.stored import stored_overfitting
 from testkit.swarm.data.corpus.runs import write_rows
 from testkit.world.kinds import KINDS, Kind, Run
 from testkit.world.world import play

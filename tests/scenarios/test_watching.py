@@ -2,8 +2,8 @@
 
 import pytest
 
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.planning.watching import repeated_evaluations
+from murmura.swarm.runtime.planning.watching import repeated_evaluations
+from murmura.swarm.training.learner.learner import Learner
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play
 

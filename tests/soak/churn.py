@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from murmura.node import exit_codes
 from murmura.node.errors import NodeError
-from murmura.swarm.system.readings import family
+from murmura.swarm.runtime.system.readings import family
 from testkit.processes.forked import ForkedDaemon
 from testkit.processes.points import POINTS, done_in_step, order
 from testkit.processes.swarm import ProcessSwarm, child, pipeline

@@ -7,7 +7,7 @@ from pathlib import Path
 from torch import Tensor
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from murmura.swarm.hosting import spool
+from murmura.swarm.runtime.hosting import spool
 
 
 def treat_as_large(monkeypatch, block_elements=64):

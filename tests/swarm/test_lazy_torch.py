@@ -10,17 +10,17 @@ import pytest
 from testkit.patience import PATIENCE_S
 
 LIGHT = (
-    "murmura.swarm.hosting.batching",
-    "murmura.swarm.hosting.compute",
-    "murmura.swarm.hosting.errors",
+    "murmura.swarm.runtime.hosting.batching",
+    "murmura.swarm.runtime.hosting.compute",
+    "murmura.swarm.runtime.hosting.errors",
     "murmura.swarm.pipeline.transfer.shapes",
-    "murmura.swarm.models.cut",
-    "murmura.swarm.data.sequences",
-    "murmura.swarm.hosting.schedule",
-    "murmura.swarm.data.legacy.text",
-    "murmura.swarm.state.fetch",
-    "murmura.swarm.state.manifest",
-    "murmura.swarm.hosting.threads",
+    "murmura.swarm.inputs.models.cut",
+    "murmura.swarm.inputs.data.sequences",
+    "murmura.swarm.runtime.hosting.schedule",
+    "murmura.swarm.inputs.data.legacy.text",
+    "murmura.swarm.runtime.state.fetch",
+    "murmura.swarm.runtime.state.manifest",
+    "murmura.swarm.runtime.hosting.threads",
 )
 
 

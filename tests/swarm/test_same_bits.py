@@ -14,13 +14,13 @@ import torch
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import AdamWSpec, ByteTransformerSpec
-from murmura.swarm.averaging.codecs import CODECS, codec_of_means
 from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.methods.layout import Fragments
-from murmura.swarm.hosting.flat import FlatLayout
-from murmura.swarm.hosting.optimizers import optimizer_of
-from murmura.swarm.kinds.models.registry import build_stage
-from murmura.swarm.learner.perturbation import Perturbation
+from murmura.swarm.inputs.kinds.models.registry import build_stage
+from murmura.swarm.runtime.averaging.codecs import CODECS, codec_of_means
+from murmura.swarm.runtime.hosting.flat import FlatLayout
+from murmura.swarm.runtime.hosting.optimizers import optimizer_of
+from murmura.swarm.training.learner.perturbation import Perturbation
 from testkit.patience import PATIENCE_S
 from testkit.swarm.example_methods import load_example
 

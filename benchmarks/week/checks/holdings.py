@@ -23,7 +23,12 @@ from murmura.protocols.routed.card import Card
 from murmura.protocols.run import RunSpec
 from murmura.swarm.pipeline.recovery.audits_file import read_state
 from murmura.swarm.routed.store import ExpertStore
-from murmura.swarm.state.checkpoint import FOLDER, WHOLE, CheckpointRefusedError, read_manifest
+from murmura.swarm.runtime.state.checkpoint import (
+    FOLDER,
+    WHOLE,
+    CheckpointRefusedError,
+    read_manifest,
+)
 from testkit.world.node import Node
 
 SPLIT_MODES: Final = ("pipeline", "moe")

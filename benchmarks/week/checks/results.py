@@ -24,7 +24,7 @@ from benchmarks.week.group import Group
 from murmura.node.stored.exports.destination import exported_step
 from murmura.protocols.evidence import ROWS_MIN
 from murmura.protocols.run import RunSpec
-from murmura.swarm.answers.stored import stored_overfitting
+from murmura.swarm.training.answers.stored import stored_overfitting
 from testkit.world.exports import model_hash
 from testkit.world.node import Node
 

@@ -22,7 +22,7 @@ from murmura.node.errors import ConfigError, NodeError, PermissionRefusedError, 
 from murmura.node.machine.host.config import settings_pinned
 from murmura.node.machine.host.node_user import NodeUser, followed, owner_of
 from murmura.node.machine.host.paths import default_state_dir
-from murmura.swarm.system.calls import flush
+from murmura.swarm.runtime.system.calls import flush
 
 _INPUTS: Final = ("key", "restore", "data", "run_file")
 """Parameters that name something to read. The user gets a copy if it cannot read the original."""

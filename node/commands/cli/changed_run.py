@@ -23,9 +23,9 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown_lines
-from murmura.swarm.answers.stored import stored_overfitting
-from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, scan
-from murmura.swarm.state.start import whole_starts
+from murmura.swarm.runtime.state.checkpoint import FOLDER, Checkpoint, scan
+from murmura.swarm.runtime.state.start import whole_starts
+from murmura.swarm.training.answers.stored import stored_overfitting
 
 _LENGTH_KEYS: Final = ("training.tokens", "training.passes")
 """They only give `training.steps`."""
@@ -92,7 +92,7 @@ def run_file_for_text(place: str, kept: Path, paths: Paths, *, start_over: bool)
     Args:
       kept: the run file that was generated for this place, if it exists.
     """
-    from murmura.swarm.kinds.opening import text_mismatch
+    from murmura.swarm.inputs.kinds.opening import text_mismatch
 
     original = read_run_file(kept, known=lambda _: True) if kept.exists() else None
     own = Stored.of(paths, original.run_id) if original else None

@@ -21,7 +21,7 @@ from murmura.node.stored.run.membership import read_invite
 from murmura.node.stored.run.own_files import added_files, stored_place
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted, shown
-from murmura.swarm.data.examples.report import listed
+from murmura.swarm.inputs.data.examples.report import listed
 
 
 def choice_of(effective: EffectiveSettings, run: RunSpec | None) -> Choice | None:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Generator
 from contextlib import closing
 
-from murmura.swarm.data.chat.adapt import AFTER_REASONING, BEFORE_REASONING
-from murmura.swarm.data.examples.example import Message
-from murmura.swarm.inference.completion import Completion, chat_text
-from murmura.swarm.inference.model import LanguageModel
-from murmura.swarm.inference.replies import Delta, ReplyParser
-from murmura.swarm.inference.sampling import Sampling
+from murmura.swarm.inputs.data.chat.adapt import AFTER_REASONING, BEFORE_REASONING
+from murmura.swarm.inputs.data.examples.example import Message
+from murmura.swarm.inputs.inference.completion import Completion, chat_text
+from murmura.swarm.inputs.inference.model import LanguageModel
+from murmura.swarm.inputs.inference.replies import Delta, ReplyParser
+from murmura.swarm.inputs.inference.sampling import Sampling
 
 
 class Conversation:

@@ -9,11 +9,11 @@ from murmura.node.errors import ConfigError
 from murmura.protocols.run import DocumentsSpec, ExamplesSpec, TextSpec
 from murmura.protocols.schema import SchemaError, decode
 from murmura.protocols.shown import counted, shown
-from murmura.swarm.data.corpus.source import plain_text_hash
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.examples.report import DatasetReport
-from murmura.swarm.data.legacy.documents import Documents, read_documents
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.corpus.source import plain_text_hash
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.examples.report import DatasetReport
+from murmura.swarm.inputs.data.legacy.documents import Documents, read_documents
+from murmura.swarm.inputs.data.legacy.text import read_text
 
 T = TypeVar("T")
 LEFT_OUT_SHOWN: Final = 20

@@ -32,7 +32,7 @@ from murmura.node.stored.run_file.reading import check_node_options, options_of
 from murmura.protocols.pausing import hours_from_text
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import duration, shown, size_text
-from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.inputs.kinds.models.registry import model_kind
 
 _ALWAYS: Final = "always"
 

@@ -14,7 +14,7 @@ from murmura.protocols.shown import shown
 
 if TYPE_CHECKING:
     from murmura.node.machine.host.config import EffectiveSettings
-    from murmura.swarm.inference.source import Source
+    from murmura.swarm.inputs.inference.source import Source
 
 temperature_option = click.option(
     "--temperature",
@@ -74,7 +74,7 @@ def compute_options(function: F) -> F:
 def load_settings(node: ChosenNode, **flags: str | int | None) -> EffectiveSettings:
     """Read the node's settings with these flags, and load torch with its threads. Raises NodeError."""
     from murmura.node.machine.host.container import cores_available
-    from murmura.swarm.hosting.threads import load_torch
+    from murmura.swarm.runtime.hosting.threads import load_torch
 
     settings = node.settings(**flags)
     load_torch(settings.config.threads or cores_available())

@@ -238,7 +238,7 @@ def _has_same_inputs(command: Command, new: RunSpec, old: RunSpec) -> bool:
 
 
 def _has_same_data(command: Command, new: RunSpec, old: RunSpec) -> bool:
-    from murmura.swarm.kinds.opening import text_mismatch  # loads numpy
+    from murmura.swarm.inputs.kinds.opening import text_mismatch  # loads numpy
 
     if new.data == old.data or not old.data.is_replaceable:
         return new.data == old.data

@@ -23,14 +23,14 @@ from murmura.node.stored.run_file.reading import (
     written_pattern,
 )
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hub.client import Meter
+from murmura.swarm.inputs.hub.client import Meter
 
 
 def own_copy(config: NodeConfig, text: str, meter: Meter | None = None) -> str:
     """Return the location of an existing run's data, downloading a hub dataset. Raises ConfigError."""
-    from murmura.swarm.data.errors import DataError
-    from murmura.swarm.data.examples.card import SubsetError
-    from murmura.swarm.data.examples.hub import SNAPSHOT, locate
+    from murmura.swarm.inputs.data.errors import DataError
+    from murmura.swarm.inputs.data.examples.card import SubsetError
+    from murmura.swarm.inputs.data.examples.hub import SNAPSHOT, locate
 
     text = hub_name(text, "dataset")
     source = SNAPSHOT.fullmatch(written_data_key(config, "pattern"))

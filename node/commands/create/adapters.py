@@ -6,7 +6,7 @@ from typing import Final
 
 from murmura.node.commands.create.findings import Dataset
 from murmura.protocols.run import HuggingFaceSpec
-from murmura.swarm.models.footprint import trained_parameters, whole
+from murmura.swarm.inputs.models.footprint import trained_parameters, whole
 
 _TOKENS_PER_PARAMETER: Final = 2
 """A parameter stores about two bits, and a token brings about one. Within that capacity, adapters

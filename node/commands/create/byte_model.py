@@ -16,8 +16,8 @@ from murmura.node.commands.create.length import AUTOMATIC, Length
 from murmura.node.errors import ConfigError
 from murmura.node.stored.forecast.hardware import FLOPS_PER_CORE
 from murmura.protocols.run.model import ByteTransformerSpec
-from murmura.swarm.planning.sample_cost import token_flops
-from murmura.swarm.planning.tables import Commented, Table
+from murmura.swarm.runtime.planning.sample_cost import token_flops
+from murmura.swarm.runtime.planning.tables import Commented, Table
 
 MUON_PASSES: Final = 10
 """Muon overfits early: on 150 kB of text, 10 passes end at a loss of 1.553 and 20 at 1.566."""

@@ -22,20 +22,20 @@ from murmura.node.errors import ConfigError
 from murmura.protocols.notes import Note, Say, Topic
 from murmura.protocols.run.files import list_of
 from murmura.protocols.shown import counted
-from murmura.swarm.data.corpus.encoding import TokenEncoder
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.examples.report import listed
-from murmura.swarm.data.shards.opening import CACHE_BYTES, SHARD_LIST
-from murmura.swarm.data.shards.selection import Choice
-from murmura.swarm.data.shards.survey import (
+from murmura.swarm.inputs.data.corpus.encoding import TokenEncoder
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.examples.report import listed
+from murmura.swarm.inputs.data.shards.opening import CACHE_BYTES, SHARD_LIST
+from murmura.swarm.inputs.data.shards.selection import Choice
+from murmura.swarm.inputs.data.shards.survey import (
     Downloads,
     Located,
     ShardSurvey,
     locate_shards,
     survey_shards,
 )
-from murmura.swarm.hub.client import Meter
-from murmura.swarm.tokenizers.loading import load_tokenizer
+from murmura.swarm.inputs.hub.client import Meter
+from murmura.swarm.inputs.tokenizers.loading import load_tokenizer
 
 if TYPE_CHECKING:
     from murmura.node.commands.create.model_folder import ModelFolder

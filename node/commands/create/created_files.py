@@ -15,8 +15,8 @@ from murmura.node.machine.host.node_user import node_user
 from murmura.node.machine.host.paths import Paths, make_private_dir
 from murmura.node.stored.run_file.file_places import CREATED
 from murmura.protocols.run.files import digest_of
-from murmura.swarm.data.shards.cache import SAMPLE_FOLDER
-from murmura.swarm.model_files.folder import (
+from murmura.swarm.inputs.data.shards.cache import SAMPLE_FOLDER
+from murmura.swarm.inputs.model_files.folder import (
     ABOUT,
     SMALL_FILES,
     files_in,

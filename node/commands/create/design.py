@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.schema import encode
-from murmura.swarm.planning.tables import Commented, Table
+from murmura.swarm.runtime.planning.tables import Commented, Table
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

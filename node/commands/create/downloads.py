@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from murmura.protocols.notes import Note, Topic
-from murmura.swarm.files.weights import may_be_tied, stage_tensors, tensor_spans
-from murmura.swarm.model_files.folder import weight_files
-from murmura.swarm.models.cut import Cut
+from murmura.swarm.inputs.files.weights import may_be_tied, stage_tensors, tensor_spans
+from murmura.swarm.inputs.model_files.folder import weight_files
+from murmura.swarm.inputs.models.cut import Cut
 
 
 def download_notes(folder: Path, cuts: Sequence[Cut], *, from_hub: bool) -> Iterator[Note]:

@@ -13,7 +13,13 @@ from murmura.node.stored.run_file.reading import run_from_plain
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import default_of, encode
 from murmura.protocols.shown import shown
-from murmura.swarm.planning.tables import Commented, Suggested, Table, plain_values, split_comment
+from murmura.swarm.runtime.planning.tables import (
+    Commented,
+    Suggested,
+    Table,
+    plain_values,
+    split_comment,
+)
 
 _HEADING: Final = "# Settings shared by all peers; their hash is the run ID. See `murmura help run-file` for the keys."
 _COMMENT_COLUMN: Final = 22

@@ -18,7 +18,7 @@ from murmura.node.errors import ConfigError
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.job import watching_seconds
 from murmura.node.stored.forecast.plan import plan_for
-from murmura.swarm.planning.tables import Commented, Table, Workload, plain_values
+from murmura.swarm.runtime.planning.tables import Commented, Table, Workload, plain_values
 
 _OVERRUN_MAX: Final = 1.01
 

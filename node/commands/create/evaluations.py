@@ -7,9 +7,9 @@ from typing import Final
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.design import Design
 from murmura.node.commands.create.findings import Findings
-from murmura.swarm.planning.sample_cost import token_flops
-from murmura.swarm.planning.tables import Commented, Table
-from murmura.swarm.planning.watching import (
+from murmura.swarm.runtime.planning.sample_cost import token_flops
+from murmura.swarm.runtime.planning.tables import Commented, Table
+from murmura.swarm.runtime.planning.watching import (
     Evaluations,
     affordable_samples,
     evaluations_within,

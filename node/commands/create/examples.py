@@ -18,13 +18,13 @@ from murmura.node.errors import ConfigError
 from murmura.protocols.notes import Say, Topic
 from murmura.protocols.run import ExamplesSpec
 from murmura.protocols.schema import SchemaError, decode
-from murmura.swarm.data.corpus.summary import summary_of
-from murmura.swarm.data.corpus.survey import Limits, Survey, survey
-from murmura.swarm.data.examples.report import DatasetReport
-from murmura.swarm.data.tasks.kinds import TaskKind
-from murmura.swarm.hub.client import Meter
-from murmura.swarm.huggingface.stopping import answer_ends
-from murmura.swarm.model_files.folder import end_tokens
+from murmura.swarm.inputs.data.corpus.summary import summary_of
+from murmura.swarm.inputs.data.corpus.survey import Limits, Survey, survey
+from murmura.swarm.inputs.data.examples.report import DatasetReport
+from murmura.swarm.inputs.data.tasks.kinds import TaskKind
+from murmura.swarm.inputs.hub.client import Meter
+from murmura.swarm.inputs.huggingface.stopping import answer_ends
+from murmura.swarm.inputs.model_files.folder import end_tokens
 
 if TYPE_CHECKING:
     from murmura.node.commands.create.model_folder import ModelFolder

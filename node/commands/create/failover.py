@@ -7,7 +7,7 @@ from murmura.node.commands.create.draft import Draft
 from murmura.node.modes import info_of
 from murmura.protocols.notes import Say, Topic
 from murmura.protocols.shown import duration
-from murmura.swarm.planning.tables import Commented
+from murmura.swarm.runtime.planning.tables import Commented
 
 
 def with_failover(draft: Draft, choices: Choices, say: Say) -> Draft:

@@ -8,7 +8,7 @@ from murmura.node.commands.create.founder import FounderMachine
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.objective import Objective, objective_of
 from murmura.protocols.run.training import Goal, RehearsalSpec, TrainingSpec
-from murmura.swarm.planning.tables import Table
+from murmura.swarm.runtime.planning.tables import Table
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

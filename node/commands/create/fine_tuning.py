@@ -14,10 +14,10 @@ from murmura.node.commands.create.design import Design, Work, model_table, sched
 from murmura.node.commands.create.findings import Dataset, Findings
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.training import Goal
-from murmura.swarm.models.footprint import trained_parameters, whole
-from murmura.swarm.planning.batches import filling_batch
-from murmura.swarm.planning.sample_cost import token_flops
-from murmura.swarm.planning.tables import Table, two_digits
+from murmura.swarm.inputs.models.footprint import trained_parameters, whole
+from murmura.swarm.runtime.planning.batches import filling_batch
+from murmura.swarm.runtime.planning.sample_cost import token_flops
+from murmura.swarm.runtime.planning.tables import Table, two_digits
 
 PASSES: Final = 20
 """Passes over the text, after which a small model without weights only memorizes it."""

@@ -19,9 +19,9 @@ from murmura.node.stored.forecast.memory import Memory, describe_need, forecasts
 from murmura.protocols.notes import Say, Topic
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.traits import Feature, modes_with
-from murmura.swarm.models.cut import Cut, even_layers, layers_for_memory, layers_for_speed
+from murmura.swarm.inputs.models.cut import Cut, even_layers, layers_for_memory, layers_for_speed
 from murmura.swarm.pipeline.planning.forecast import forecast_of
-from murmura.swarm.planning.tables import Commented
+from murmura.swarm.runtime.planning.tables import Commented
 
 _STAGES_MAX: Final = 64
 
@@ -71,7 +71,7 @@ def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> D
     preferred = _preferred(wanted, fitter, found.data, say)
     setup = fitter.choose(preferred, say)
     if setup.base_bits == 4 and not found.machine.has_bitsandbytes:
-        from murmura.swarm.huggingface.quantization import bitsandbytes  # loads torch
+        from murmura.swarm.inputs.huggingface.quantization import bitsandbytes  # loads torch
 
         bitsandbytes()  # raises, and says how to install it
     draft = draft_of(setup)

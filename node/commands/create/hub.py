@@ -9,8 +9,8 @@ import click
 
 from murmura.node.errors import ConfigError
 from murmura.protocols.notes import Say, Topic
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.hub.client import HubClient, Meter
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.hub.client import HubClient, Meter
 
 _URL: Final = re.compile(
     r"(?:https?://)?(?:www\.)?(?:huggingface|hf)\.co/(?P<dataset>datasets/)?"
@@ -44,8 +44,8 @@ def say_on_stderr(line: str) -> None:
 
 def model_on_disk(model: str, say: Say = say_on_stderr, meter: Meter | None = None) -> str:
     """Return a model's local path, downloading a Hugging Face Hub model first. Raises ConfigError."""
-    from murmura.swarm.huggingface.downloading import download_model
-    from murmura.swarm.huggingface.hub import is_hub_name
+    from murmura.swarm.inputs.huggingface.downloading import download_model
+    from murmura.swarm.inputs.huggingface.hub import is_hub_name
 
     if not is_hub_name(model := hub_name(model, "model")):
         return model
@@ -69,7 +69,7 @@ def data_on_disk(
     meter: Meter | None = None,
 ) -> str:
     """Return the location of the data, after fetching a Hugging Face Hub dataset. Raises ConfigError."""
-    from murmura.swarm.data.examples.hub import locate
+    from murmura.swarm.inputs.data.examples.hub import locate
 
     try:
         return locate(hub_name(place, "dataset"), subset=subset, split=split, say=say, meter=meter)

@@ -18,7 +18,7 @@ from murmura.node.stored.forecast.plan import estimate, plan_for
 from murmura.protocols.notes import Note, Topic
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import duration
-from murmura.swarm.planning.estimates import LOCAL_BYTES_S
+from murmura.swarm.runtime.planning.estimates import LOCAL_BYTES_S
 
 LONG_JOB_S: Final = 2 * HOURS * 3600
 _HELPFUL_GAIN: Final = 1.2

@@ -19,9 +19,9 @@ from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.stored.amendments.keys import default_key
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.notes import Note, Say
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.hub.client import Meter
-from murmura.swarm.model_files.folder import ADAPTER_WEIGHTS, check_files, has_hash
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.hub.client import Meter
+from murmura.swarm.inputs.model_files.folder import ADAPTER_WEIGHTS, check_files, has_hash
 
 
 def kept_path(place: str, folder: Path, *, model: str = "", choices: Choices | None = None) -> Path:
@@ -77,7 +77,7 @@ def kept_run_file(
 
 def _is_current(run_file: Path, named_model: str) -> bool:
     """Check a run file's hashes with the readers of its own data kind. Raises NodeError."""
-    from murmura.swarm.kinds.opening import text_mismatch
+    from murmura.swarm.inputs.kinds.opening import text_mismatch
 
     run = read_run_file(run_file, known=lambda _: True)
     if text_mismatch(run.data):

@@ -20,7 +20,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted, duration
 from murmura.swarm.gossip.timing import Pace
 from murmura.swarm.pipeline.planning.forecast import forecast
-from murmura.swarm.planning.tables import Commented, Table
+from murmura.swarm.runtime.planning.tables import Commented, Table
 
 _METHOD_MEMBERS: Final = 4
 """Unless members are stated. Another value would change the run that a command creates."""

@@ -17,8 +17,8 @@ from murmura.node.stored.forecast.plan import scaling_of
 from murmura.protocols.notes import Note, Say, Topic
 from murmura.protocols.recipes import PASSES_MAX
 from murmura.protocols.run import RunSpec
-from murmura.swarm.planning.estimates import MemberSpeed, Scaling
-from murmura.swarm.planning.tables import Commented
+from murmura.swarm.runtime.planning.estimates import MemberSpeed, Scaling
+from murmura.swarm.runtime.planning.tables import Commented
 
 _FACTORS: Final = (1, 1.25, 1.5, 1.75, 2, 2.5, 3, 3.5, 4, 5, 6, 8)
 _ENOUGH: Final = 0.95

@@ -21,37 +21,37 @@ from murmura.node.errors import ConfigError
 from murmura.protocols.notes import Say, Topic
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import HubRevision, MixtureSpec
-from murmura.swarm.data.corpus.survey import DEFAULT_LIMITS, Limits
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.export.huggingface.precision import stored_dtype
-from murmura.swarm.files.hub_model import HubModel
-from murmura.swarm.files.weights import weights_digest
-from murmura.swarm.hub.client import HubClient, Meter
-from murmura.swarm.hub.errors import HubError
-from murmura.swarm.huggingface.causal_lm import WHOLE, check_weights, outline
-from murmura.swarm.huggingface.causality import check_causal
-from murmura.swarm.huggingface.cutting import check_cut
-from murmura.swarm.huggingface.gguf import unpack_gguf
-from murmura.swarm.huggingface.hub import find_fetched, is_hub_name
-from murmura.swarm.huggingface.initial_adapters import check_initial
-from murmura.swarm.huggingface.lean import lean_problem
-from murmura.swarm.huggingface.loss import check_loss_in_pipeline, router_loss_weight
-from murmura.swarm.huggingface.mixture import configured_balance, mixture_of
-from murmura.swarm.huggingface.opening import describe, stage_outline
-from murmura.swarm.huggingface.packing import STAGED_TYPES, can_pack
-from murmura.swarm.model_files.config import open_config
-from murmura.swarm.model_files.extra import needs_extra, quietly
-from murmura.swarm.model_files.folder import (
+from murmura.swarm.inputs.data.corpus.survey import DEFAULT_LIMITS, Limits
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.files.hub_model import HubModel
+from murmura.swarm.inputs.files.weights import weights_digest
+from murmura.swarm.inputs.hub.client import HubClient, Meter
+from murmura.swarm.inputs.hub.errors import HubError
+from murmura.swarm.inputs.huggingface.causal_lm import WHOLE, check_weights, outline
+from murmura.swarm.inputs.huggingface.causality import check_causal
+from murmura.swarm.inputs.huggingface.cutting import check_cut
+from murmura.swarm.inputs.huggingface.gguf import unpack_gguf
+from murmura.swarm.inputs.huggingface.hub import find_fetched, is_hub_name
+from murmura.swarm.inputs.huggingface.initial_adapters import check_initial
+from murmura.swarm.inputs.huggingface.lean import lean_problem
+from murmura.swarm.inputs.huggingface.loss import check_loss_in_pipeline, router_loss_weight
+from murmura.swarm.inputs.huggingface.mixture import configured_balance, mixture_of
+from murmura.swarm.inputs.huggingface.opening import describe, stage_outline
+from murmura.swarm.inputs.huggingface.packing import STAGED_TYPES, can_pack
+from murmura.swarm.inputs.model_files.config import open_config
+from murmura.swarm.inputs.model_files.extra import needs_extra, quietly
+from murmura.swarm.inputs.model_files.folder import (
     GGUF_SUFFIX,
     files_in,
     is_partial,
     list_version,
     weight_files,
 )
-from murmura.swarm.model_files.offline import import_libraries
-from murmura.swarm.models.cut import cut_for
-from murmura.swarm.planning.tables import Commented
-from murmura.swarm.tokenizers.loading import load_tokenizer
+from murmura.swarm.inputs.model_files.offline import import_libraries
+from murmura.swarm.inputs.models.cut import cut_for
+from murmura.swarm.inputs.tokenizers.loading import load_tokenizer
+from murmura.swarm.results.export.huggingface.precision import stored_dtype
+from murmura.swarm.runtime.planning.tables import Commented
 
 
 def open_model_folder(choices: Choices, say: Say, meter: Meter | None = None) -> ModelFolder:

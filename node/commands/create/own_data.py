@@ -11,8 +11,8 @@ from murmura.node.commands.create.findings import Dataset
 from murmura.node.commands.create.fine_tuning import PASSES, TUNING_PASSES, samples_min
 from murmura.node.commands.create.length import AUTOMATIC
 from murmura.protocols.run.data import LocalFiles
-from murmura.swarm.data.corpus.survey import Limits, Survey, format_for_members
-from murmura.swarm.planning.tables import Table
+from murmura.swarm.inputs.data.corpus.survey import Limits, Survey, format_for_members
+from murmura.swarm.runtime.planning.tables import Table
 
 
 def own_table(found: Survey, dataset: Dataset, choices: Choices, *, has_weights: bool) -> Table:

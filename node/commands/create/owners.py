@@ -9,7 +9,7 @@ from murmura.node.machine.host.identity import Identity
 from murmura.node.stored.amendments.keys import default_key
 from murmura.protocols.ids import PeerID
 from murmura.protocols.notes import Say, Topic
-from murmura.swarm.planning.tables import Commented, Table
+from murmura.swarm.runtime.planning.tables import Commented, Table
 
 
 def security_table(choices: Choices, say: Say) -> Table:

@@ -21,10 +21,10 @@ from murmura.protocols.notes import Say, Topic
 from murmura.protocols.run.model import LINEAGE_MAX, AdaptersSpec, Ancestor
 from murmura.protocols.run.traits import Feature, traits_of
 from murmura.protocols.schema import SchemaError, decode
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.base_model import recorded_revision
-from murmura.swarm.huggingface.hub import is_hub_name, name_of
-from murmura.swarm.model_files.folder import (
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.huggingface.base_model import recorded_revision
+from murmura.swarm.inputs.huggingface.hub import is_hub_name, name_of
+from murmura.swarm.inputs.model_files.folder import (
     ABOUT,
     ADAPTER_CONFIG,
     ADAPTER_WEIGHTS,
@@ -102,7 +102,7 @@ def _lasting(model: Path, choices: Choices) -> str:
 
 
 def _from_adapters(folder: Path, about: Mapping[str, Any], choices: Choices) -> Choices:
-    from murmura.swarm.huggingface.adapters import (
+    from murmura.swarm.inputs.huggingface.adapters import (
         adapters_content,
         find_base,
         read_adapter_config,

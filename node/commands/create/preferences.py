@@ -14,8 +14,8 @@ from murmura.protocols.run.data import ColumnsSpec
 from murmura.protocols.run.training import TrainingSpec
 from murmura.protocols.run.traits import Feature, traits_of
 from murmura.protocols.shown import shown
-from murmura.swarm.data.tasks.pairs import pair_columns, rating_column
-from murmura.swarm.planning.tables import Commented, Table
+from murmura.swarm.inputs.data.tasks.pairs import pair_columns, rating_column
+from murmura.swarm.runtime.planning.tables import Commented, Table
 
 _NAMING: Final = "`murmura new PATH --answer-column NAME --rejected-column NAME`"
 

@@ -11,8 +11,8 @@ from murmura.node.commands.create.design import Design, Work, model_table, sched
 from murmura.node.commands.create.findings import Findings
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.traits import Feature, traits_of
-from murmura.swarm.planning.sample_cost import token_flops
-from murmura.swarm.planning.tables import Commented, Table, two_digits
+from murmura.swarm.runtime.planning.sample_cost import token_flops
+from murmura.swarm.runtime.planning.tables import Commented, Table, two_digits
 
 _BATCH_MIN: Final = 4
 

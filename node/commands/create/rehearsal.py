@@ -10,11 +10,11 @@ from murmura.node.commands.create.findings import Dataset
 from murmura.node.errors import ConfigError
 from murmura.protocols.notes import Note, Topic
 from murmura.protocols.run.training import SYSTEM_CHARACTERS_MAX, RehearsalSpec
-from murmura.swarm.data.corpus.encoding import TokenEncoder
-from murmura.swarm.data.corpus.survey import Survey, format_for_members
-from murmura.swarm.data.corpus.system import usual_system
-from murmura.swarm.planning.tables import Commented
-from murmura.swarm.rehearsal.rows import fitting_context
+from murmura.swarm.inputs.data.corpus.encoding import TokenEncoder
+from murmura.swarm.inputs.data.corpus.survey import Survey, format_for_members
+from murmura.swarm.inputs.data.corpus.system import usual_system
+from murmura.swarm.runtime.planning.tables import Commented
+from murmura.swarm.training.rehearsal.rows import fitting_context
 
 if TYPE_CHECKING:
     from murmura.node.commands.create.model_folder import ModelFolder

@@ -16,7 +16,7 @@ from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.notes import Say, Topic
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.shown import counted
-from murmura.swarm.planning.tables import Commented
+from murmura.swarm.runtime.planning.tables import Commented
 
 
 def check_experts(model: HuggingFaceSpec) -> None:

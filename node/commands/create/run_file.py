@@ -28,8 +28,8 @@ from murmura.node.machine.host.container import cores_available
 from murmura.protocols.notes import Level, Note, Say, Topic
 from murmura.protocols.run.spec import RUN_BYTES_MAX
 from murmura.protocols.shown import shown
-from murmura.swarm.data.errors import DataError, NeedsModelError
-from murmura.swarm.hub.client import Meter
+from murmura.swarm.inputs.data.errors import DataError, NeedsModelError
+from murmura.swarm.inputs.hub.client import Meter
 
 if TYPE_CHECKING:
     from murmura.node.commands.create.model_folder import ModelFolder

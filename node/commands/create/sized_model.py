@@ -11,10 +11,10 @@ from murmura.node.commands.create.architecture import MIXTURE_TYPE, llama_of_siz
 from murmura.node.commands.create.created_files import store_created
 from murmura.node.commands.create.scaling_rules import context_for
 from murmura.node.errors import ConfigError, file_error
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.hub import download, is_hub_name
-from murmura.swarm.model_files.folder import CONFIG, TOKENIZER, TOKENIZER_EXTRAS
-from murmura.swarm.tokenizers.loading import load_tokenizer
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.huggingface.hub import download, is_hub_name
+from murmura.swarm.inputs.model_files.folder import CONFIG, TOKENIZER, TOKENIZER_EXTRAS
+from murmura.swarm.inputs.tokenizers.loading import load_tokenizer
 
 _TOKENIZER_FILES: Final = (
     TOKENIZER,

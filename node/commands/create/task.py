@@ -13,14 +13,14 @@ from murmura.protocols.notes import Say, Topic
 from murmura.protocols.run import ExamplesSpec
 from murmura.protocols.run.data import ColumnsSpec
 from murmura.protocols.shown import shown
-from murmura.swarm.data.examples.headers import column_numbers
-from murmura.swarm.data.examples.layout import Layouts
-from murmura.swarm.data.examples.report import listed
-from murmura.swarm.data.examples.row import text_of
-from murmura.swarm.data.tasks.guessing import Task, guess_task
-from murmura.swarm.data.tasks.kinds import TaskKind, task_kind
-from murmura.swarm.data.tasks.sample import Sample
-from murmura.swarm.data.tasks.settling import combined, header_of, sampled, task_with
+from murmura.swarm.inputs.data.examples.headers import column_numbers
+from murmura.swarm.inputs.data.examples.layout import Layouts
+from murmura.swarm.inputs.data.examples.report import listed
+from murmura.swarm.inputs.data.examples.row import text_of
+from murmura.swarm.inputs.data.tasks.guessing import Task, guess_task
+from murmura.swarm.inputs.data.tasks.kinds import TaskKind, task_kind
+from murmura.swarm.inputs.data.tasks.sample import Sample
+from murmura.swarm.inputs.data.tasks.settling import combined, header_of, sampled, task_with
 
 
 def with_task(

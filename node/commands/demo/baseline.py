@@ -10,8 +10,8 @@ from safetensors.torch import load_file
 from torch import nn
 
 from murmura.protocols.run import RunSpec
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import Batches, Task
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import Batches, Task
 
 HELD_OUT: Final = 512
 """The validation sequences on which language models are compared."""

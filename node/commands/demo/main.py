@@ -23,7 +23,7 @@ from murmura.node.errors import NodeError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.paths import SOCKET_NAME_BYTES_MAX, temporary_root
 from murmura.node.stored.forecast.memory import memory_free_bytes
-from murmura.swarm.system.readings import process_age_s
+from murmura.swarm.runtime.system.readings import process_age_s
 
 SCENARIOS: Final = {
     "pipeline": "murmura.node.commands.demo.scenarios.pipeline.scenario",

@@ -10,8 +10,8 @@ from typing import Final
 from murmura.node.errors import NodeError
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.run import RunSpec, TextSpec
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.legacy.text import read_text
 
 STDLIB: Final = "{stdlib}/*.py"
 """Text available wherever Python is. Subpackages are excluded: 4.7 MB loads faster than 16."""

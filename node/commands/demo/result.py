@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Literal
 
 from murmura.node.machine.host import limits
-from murmura.swarm.system.readings import process_age_s
+from murmura.swarm.runtime.system.readings import process_age_s
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

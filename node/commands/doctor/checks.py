@@ -43,8 +43,8 @@ from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import size_text
 from murmura.protocols.status.node import NodeStatus
-from murmura.swarm.hosting.device_names import MPS, device_names
-from murmura.swarm.system.readings import available_memory_bytes
+from murmura.swarm.runtime.hosting.device_names import MPS, device_names
+from murmura.swarm.runtime.system.readings import available_memory_bytes
 
 DESCRIPTORS_MIN: Final = 2048
 """768 peer streams, as many to p2pd, and headroom."""

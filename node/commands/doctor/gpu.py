@@ -12,7 +12,7 @@ from typing import Final
 
 from murmura.node.commands.doctor.finding import Finding
 from murmura.node.machine.host.gpus import has_driver, installed_gpus, remedy, torch_build
-from murmura.swarm.hosting.device_names import ALL, MPS, device_names, names_several
+from murmura.swarm.runtime.hosting.device_names import ALL, MPS, device_names, names_several
 
 _CHECK: Final = (sys.executable, "-P", "-m", "murmura.node.commands.doctor.gpu_check")
 _CHECK_S: Final = 120.0

@@ -8,9 +8,9 @@ import sys
 
 from murmura.node.commands.doctor.finding import Finding
 from murmura.node.commands.doctor.gpu import HINT, NOT_FOUND
-from murmura.swarm.hosting.device import check_device, describe_device, gpu_named, gpus
-from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.hosting.memory import is_device_full
+from murmura.swarm.runtime.hosting.device import check_device, describe_device, gpu_named, gpus
+from murmura.swarm.runtime.hosting.errors import DeviceError
+from murmura.swarm.runtime.hosting.memory import is_device_full
 
 
 def check_gpus(*names: str) -> list[Finding]:

@@ -35,10 +35,10 @@ from murmura.node.stored.amendments.stored_run import stored_run
 from murmura.node.stored.run.last_run import addressed_run, last_data_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import LocalFiles
-from murmura.swarm.answers.questions import Question
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.huggingface.text_model import base_bits_of
-from murmura.swarm.model_files.folder import has_weights
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.huggingface.text_model import base_bits_of
+from murmura.swarm.inputs.model_files.folder import has_weights
+from murmura.swarm.training.answers.questions import Question
 
 _GENERAL: Final = "general"
 """Is scored like a split, but reported apart from the data."""

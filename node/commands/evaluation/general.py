@@ -8,8 +8,8 @@ from typing import Any
 from murmura.node.commands.evaluation.models import AnyModel
 from murmura.node.commands.evaluation.scoring import Results, Selection
 from murmura.protocols.schema import encode
-from murmura.swarm.answers.general import general_questions, general_score, is_known
-from murmura.swarm.data.corpus.split import Corpus
+from murmura.swarm.inputs.data.corpus.split import Corpus
+from murmura.swarm.training.answers.general import general_questions, general_score, is_known
 
 
 def select_general(

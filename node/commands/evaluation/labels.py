@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from murmura.swarm.data.tasks.kinds import are_classes, are_short
+from murmura.swarm.inputs.data.tasks.kinds import are_classes, are_short
 
 _CONFUSIONS_MAX: Final = 5
 

@@ -9,8 +9,8 @@ from typing import Any, Final
 from murmura.node.commands.evaluation.rows import Rows
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.chat import ChatFormat
-from murmura.swarm.answers.questions import conversations, questions_in
-from murmura.swarm.tokenizers.loading import load_tokenizer
+from murmura.swarm.inputs.tokenizers.loading import load_tokenizer
+from murmura.swarm.training.answers.questions import conversations, questions_in
 
 _START_TOKENS: Final = 60
 

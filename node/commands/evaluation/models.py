@@ -16,23 +16,23 @@ from murmura.node.stored.amendments.stored_run import stored_run
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.chat import ChatFormat
-from murmura.swarm.data.chat.derive import derive_format
-from murmura.swarm.data.chat.plain import plain_template_for
-from murmura.swarm.data.chat.probes import TOOL_CALL
-from murmura.swarm.data.corpus.encoding import ByteEncoder, TokenEncoder
-from murmura.swarm.data.corpus.survey import DEFAULT_LIMITS
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.export.single_file import read_export
-from murmura.swarm.huggingface.adapters import ADAPTER_CONFIG, adapted
-from murmura.swarm.huggingface.causal_lm import WHOLE, CausalLm
-from murmura.swarm.huggingface.initial_adapters import read_initial
-from murmura.swarm.huggingface.loading import ModelTooLargeError
-from murmura.swarm.huggingface.opening import stage_outline
-from murmura.swarm.huggingface.stopping import answer_ends
-from murmura.swarm.huggingface.text_model import TokenTextModel, open_folder
-from murmura.swarm.inference.text_model import TextModel
-from murmura.swarm.model_files.folder import check_files, read_about, weight_files
-from murmura.swarm.tokenizers.loading import Vocabulary, load_tokenizer
+from murmura.swarm.inputs.data.chat.derive import derive_format
+from murmura.swarm.inputs.data.chat.plain import plain_template_for
+from murmura.swarm.inputs.data.chat.probes import TOOL_CALL
+from murmura.swarm.inputs.data.corpus.encoding import ByteEncoder, TokenEncoder
+from murmura.swarm.inputs.data.corpus.survey import DEFAULT_LIMITS
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.huggingface.adapters import ADAPTER_CONFIG, adapted
+from murmura.swarm.inputs.huggingface.causal_lm import WHOLE, CausalLm
+from murmura.swarm.inputs.huggingface.initial_adapters import read_initial
+from murmura.swarm.inputs.huggingface.loading import ModelTooLargeError
+from murmura.swarm.inputs.huggingface.opening import stage_outline
+from murmura.swarm.inputs.huggingface.stopping import answer_ends
+from murmura.swarm.inputs.huggingface.text_model import TokenTextModel, open_folder
+from murmura.swarm.inputs.inference.text_model import TextModel
+from murmura.swarm.inputs.model_files.folder import check_files, read_about, weight_files
+from murmura.swarm.inputs.tokenizers.loading import Vocabulary, load_tokenizer
+from murmura.swarm.results.export.single_file import read_export
 
 log = logging.getLogger(__name__)
 

@@ -7,7 +7,7 @@ import statistics
 from collections.abc import Sequence
 from typing import Any
 
-from murmura.swarm.answers.pairs import improvements, wins
+from murmura.swarm.training.answers.pairs import improvements, wins
 
 
 def pair_report(

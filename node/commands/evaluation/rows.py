@@ -14,14 +14,14 @@ import numpy as np
 from murmura.protocols.run import OwnDataSpec, RunSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.data import LocalFiles
-from murmura.swarm.data.corpus.encoding import Encoder
-from murmura.swarm.data.corpus.origins import Origins
-from murmura.swarm.data.corpus.own import tokenize_files
-from murmura.swarm.data.corpus.split import Corpus, Sequences, split_store
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.examples.report import DatasetReport
-from murmura.swarm.data.tasks.settling import with_certain_task, with_pairs
-from murmura.swarm.kinds.opening import open_rows
+from murmura.swarm.inputs.data.corpus.encoding import Encoder
+from murmura.swarm.inputs.data.corpus.origins import Origins
+from murmura.swarm.inputs.data.corpus.own import tokenize_files
+from murmura.swarm.inputs.data.corpus.split import Corpus, Sequences, split_store
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.examples.report import DatasetReport
+from murmura.swarm.inputs.data.tasks.settling import with_certain_task, with_pairs
+from murmura.swarm.inputs.kinds.opening import open_rows
 
 _NEW_HINT: Final = re.compile(r"`murmura new \S+ (--(?!context)[^`>]*?)(?: > run\.toml)?`")
 

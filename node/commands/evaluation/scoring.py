@@ -12,20 +12,20 @@ from torch import nn
 
 from murmura.node.commands.evaluation.models import AnyModel, Model
 from murmura.node.commands.evaluation.rows import Rows
-from murmura.swarm.answers.asking import ask_together, batches_of
-from murmura.swarm.answers.pairs import lead_of
-from murmura.swarm.answers.questions import (
+from murmura.swarm.inputs.data.corpus.split import Pair, Sequences
+from murmura.swarm.inputs.huggingface.causal_lm import CausalLm
+from murmura.swarm.inputs.huggingface.loss import token_losses
+from murmura.swarm.inputs.models.footprint import Savings
+from murmura.swarm.results.expert_library.library import Library
+from murmura.swarm.runtime.hosting.device import device_of, precision
+from murmura.swarm.training.answers.asking import ask_together, batches_of
+from murmura.swarm.training.answers.pairs import lead_of
+from murmura.swarm.training.answers.questions import (
     Question,
     conversations,
     questions_in,
     shuffled,
 )
-from murmura.swarm.data.corpus.split import Pair, Sequences
-from murmura.swarm.expert_library.library import Library
-from murmura.swarm.hosting.device import device_of, precision
-from murmura.swarm.huggingface.causal_lm import CausalLm
-from murmura.swarm.huggingface.loss import token_losses
-from murmura.swarm.models.footprint import Savings
 
 _IGNORED: Final = -100
 _TEXT_BATCH_TOKENS: Final = 1024

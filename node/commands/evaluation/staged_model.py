@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, ClassVar
 
 from murmura.node.commands.results.stages import Stages, StageSession
 from murmura.protocols.run.chat import ChatFormat
-from murmura.swarm.huggingface.codec import TokenCodec
-from murmura.swarm.inference.model import LanguageModel
+from murmura.swarm.inputs.huggingface.codec import TokenCodec
+from murmura.swarm.inputs.inference.model import LanguageModel
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer

@@ -16,11 +16,11 @@ from murmura.node.commands.evaluation.scoring import Results, Selection, windows
 from murmura.node.commands.evaluation.staged_model import StagedModel
 from murmura.node.errors import ControlError
 from murmura.node.modes import info_of
-from murmura.swarm.answers.asking import ask_in_turn
-from murmura.swarm.answers.pairs import lead_of
-from murmura.swarm.answers.questions import Question
-from murmura.swarm.data.corpus.split import Pair
-from murmura.swarm.staged_inference.client import ANSWERS_MAX
+from murmura.swarm.inputs.data.corpus.split import Pair
+from murmura.swarm.results.staged_inference.client import ANSWERS_MAX
+from murmura.swarm.training.answers.asking import ask_in_turn
+from murmura.swarm.training.answers.pairs import lead_of
+from murmura.swarm.training.answers.questions import Question
 
 _RELEASE_S: Final = 0.25
 """The stages free a closed session's cache in the background."""

@@ -10,12 +10,12 @@ from torch import Tensor, nn
 
 from murmura.node.commands.report.figures import Agreement
 from murmura.protocols.run import RunSpec
-from murmura.swarm.data.sequences import IGNORED, PADDING
-from murmura.swarm.hosting.device import precision
-from murmura.swarm.huggingface.causal_lm import PREFIX
-from murmura.swarm.learner.batch import Batch
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.measuring import rate
+from murmura.swarm.inputs.data.sequences import IGNORED, PADDING
+from murmura.swarm.inputs.huggingface.causal_lm import PREFIX
+from murmura.swarm.runtime.hosting.device import precision
+from murmura.swarm.runtime.measuring import rate
+from murmura.swarm.training.learner.batch import Batch
+from murmura.swarm.training.learner.learner import Learner
 
 
 def agreement(learner: Learner, network: nn.Module, batch: Batch) -> Agreement:

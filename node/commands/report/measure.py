@@ -28,18 +28,18 @@ from murmura.node.stored.forecast.memory import (
 from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.collective.round_cost import round_seconds
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting import device as devices
-from murmura.swarm.hosting.errors import DeviceError, NonFiniteError
-from murmura.swarm.hosting.memory import is_out_of_memory
-from murmura.swarm.hosting.speedups import Speedups
-from murmura.swarm.huggingface.causal_lm import bare
-from murmura.swarm.learner.workers.opening import open_learner
-from murmura.swarm.measuring import rate
-from murmura.swarm.model_files.config import open_config
-from murmura.swarm.model_files.extra import quietly
-from murmura.swarm.model_files.offline import offline
-from murmura.swarm.system.readings import peak_resident_bytes
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.huggingface.causal_lm import bare
+from murmura.swarm.inputs.model_files.config import open_config
+from murmura.swarm.inputs.model_files.extra import quietly
+from murmura.swarm.inputs.model_files.offline import offline
+from murmura.swarm.runtime.hosting import device as devices
+from murmura.swarm.runtime.hosting.errors import DeviceError, NonFiniteError
+from murmura.swarm.runtime.hosting.memory import is_out_of_memory
+from murmura.swarm.runtime.hosting.speedups import Speedups
+from murmura.swarm.runtime.measuring import rate
+from murmura.swarm.runtime.system.readings import peak_resident_bytes
+from murmura.swarm.training.learner.workers.opening import open_learner
 
 _COMPARED_LENGTHS: Final = (128, 80)
 """Short enough for a CPU with the largest model, and unequal, so that packing is tested."""

@@ -14,13 +14,13 @@ import numpy as np
 from murmura.node.errors import ConfigError
 from murmura.node.stored.forecast.memory import Memory, describe_need, forecasts, least_need
 from murmura.protocols.run import HuggingFaceSpec, RunSpec, run_from_plain
-from murmura.swarm.data.corpus.split import SEQUENCE_DTYPE, Corpus
-from murmura.swarm.data.corpus.store import Entry
-from murmura.swarm.huggingface.causal_lm import count_parameters
-from murmura.swarm.learner.task import TextTask
-from murmura.swarm.model_files.config import open_config
-from murmura.swarm.model_files.folder import CONFIG
-from murmura.swarm.models.footprint import Activations, Savings, whole
+from murmura.swarm.inputs.data.corpus.split import SEQUENCE_DTYPE, Corpus
+from murmura.swarm.inputs.data.corpus.store import Entry
+from murmura.swarm.inputs.huggingface.causal_lm import count_parameters
+from murmura.swarm.inputs.model_files.config import open_config
+from murmura.swarm.inputs.model_files.folder import CONFIG
+from murmura.swarm.inputs.models.footprint import Activations, Savings, whole
+from murmura.swarm.training.learner.task import TextTask
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

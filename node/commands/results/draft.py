@@ -9,13 +9,13 @@ from typing import Any, Final
 
 from murmura.node.commands.results.model_file import open_model
 from murmura.node.errors import ConfigError
-from murmura.swarm.huggingface.decoding import cached_context, can_rewind
-from murmura.swarm.huggingface.text_model import TokenTextModel
-from murmura.swarm.inference.drafting import DraftedSession
-from murmura.swarm.inference.source import Source
-from murmura.swarm.model_files.config import open_config
-from murmura.swarm.staged_inference.drafter import DraftModel, ModelDrafter
-from murmura.swarm.tokenizers.loading import open_tokenizer
+from murmura.swarm.inputs.huggingface.decoding import cached_context, can_rewind
+from murmura.swarm.inputs.huggingface.text_model import TokenTextModel
+from murmura.swarm.inputs.inference.drafting import DraftedSession
+from murmura.swarm.inputs.inference.source import Source
+from murmura.swarm.inputs.model_files.config import open_config
+from murmura.swarm.inputs.tokenizers.loading import open_tokenizer
+from murmura.swarm.results.staged_inference.drafter import DraftModel, ModelDrafter
 
 _SAME_FAMILY: Final = "choose a small model of the same family"
 

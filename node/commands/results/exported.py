@@ -12,14 +12,14 @@ from torch import Tensor
 
 from murmura.node.commands.results.model_file import open_model, target_of
 from murmura.node.errors import ConfigError
-from murmura.swarm.expert_library.expert import BASE
-from murmura.swarm.expert_library.files import open_library
-from murmura.swarm.expert_library.library import Library
-from murmura.swarm.huggingface.text_model import TokenTextModel
-from murmura.swarm.inference.model import ScoringSession, Session
-from murmura.swarm.inference.source import Source
-from murmura.swarm.inference.text_model import TextModel
-from murmura.swarm.model_files.folder import is_library
+from murmura.swarm.inputs.huggingface.text_model import TokenTextModel
+from murmura.swarm.inputs.inference.model import ScoringSession, Session
+from murmura.swarm.inputs.inference.source import Source
+from murmura.swarm.inputs.inference.text_model import TextModel
+from murmura.swarm.inputs.model_files.folder import is_library
+from murmura.swarm.results.expert_library.expert import BASE
+from murmura.swarm.results.expert_library.files import open_library
+from murmura.swarm.results.expert_library.library import Library
 
 
 @dataclass(frozen=True, slots=True)

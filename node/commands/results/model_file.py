@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.container import memory_limit_bytes
 from murmura.node.modes import MODES
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.export.single_file import ExportError, load_model, read_export
-from murmura.swarm.hosting.device import find_device
-from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.huggingface.loading import Target
-from murmura.swarm.inference.text_model import TextModel
-from murmura.swarm.kinds.models.base import UnknownModelError
-from murmura.swarm.model_files.folder import is_gguf
-from murmura.swarm.system.readings import total_memory_bytes
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.huggingface.loading import Target
+from murmura.swarm.inputs.inference.text_model import TextModel
+from murmura.swarm.inputs.kinds.models.base import UnknownModelError
+from murmura.swarm.inputs.model_files.folder import is_gguf
+from murmura.swarm.results.export.single_file import ExportError, load_model, read_export
+from murmura.swarm.runtime.hosting.device import find_device
+from murmura.swarm.runtime.hosting.errors import DeviceError
+from murmura.swarm.runtime.system.readings import total_memory_bytes
 
 if TYPE_CHECKING:
-    from murmura.swarm.huggingface.text_model import TokenTextModel
+    from murmura.swarm.inputs.huggingface.text_model import TokenTextModel
 
 
 def open_model(
@@ -77,7 +77,7 @@ def target_of(device: str) -> Target:
 
 
 def _open_folder(folder: Path, device: str | None) -> TokenTextModel:
-    from murmura.swarm.huggingface.text_model import open_folder
+    from murmura.swarm.inputs.huggingface.text_model import open_folder
 
     try:
         return open_folder(folder, target=target_of(device) if device else None)

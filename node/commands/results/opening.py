@@ -17,9 +17,9 @@ from murmura.node.modes import info_of
 from murmura.node.stored.runs import amendments_of, last_spec
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID, RunID
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.export.result import Result, ResultContext, ResultError
-from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.results.export.result import Result, ResultContext, ResultError
+from murmura.swarm.runtime.hosting.errors import DeviceError
 
 
 def open_result(

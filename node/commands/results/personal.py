@@ -21,14 +21,14 @@ from murmura.node.stored.history.model_card import write_credits
 from murmura.node.stored.run.last_run import addressed_run
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.export.stored_model import StoredModel
-from murmura.swarm.hosting.device import find_device
-from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.hosting.memory import is_out_of_memory
-from murmura.swarm.learner.personal import Personal, personalize
+from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.mode_info import ExportOptions
-from murmura.swarm.state.start import PARAMETERS_SUFFIX
+from murmura.swarm.results.export.stored_model import StoredModel
+from murmura.swarm.runtime.hosting.device import find_device
+from murmura.swarm.runtime.hosting.errors import DeviceError
+from murmura.swarm.runtime.hosting.memory import is_out_of_memory
+from murmura.swarm.runtime.state.start import PARAMETERS_SUFFIX
+from murmura.swarm.training.learner.personal import Personal, personalize
 
 
 def export_personal(

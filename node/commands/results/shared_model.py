@@ -23,7 +23,7 @@ from murmura.node.stored.runs import last_spec
 from murmura.swarm.mode_info import EXPORT_OPTIONS, FORMAT_OPTIONS, ExportOptions
 
 if TYPE_CHECKING:
-    from murmura.swarm.inference.source import Source
+    from murmura.swarm.inputs.inference.source import Source
 
 _SILENCE_S: Final = 60.0
 

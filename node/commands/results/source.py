@@ -13,16 +13,16 @@ from murmura.node.commands.results.opening import open_result
 from murmura.node.errors import ConfigError, NodeError, NotRunningError, file_error
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.machine.host.paths import Paths
-from murmura.swarm.data.chat.template import Template
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.examples.example import Message
-from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.hosting.memory import is_out_of_memory
-from murmura.swarm.inference.model import Renderer, RequestError, Switches
-from murmura.swarm.inference.replies import call_syntax, for_replies
-from murmura.swarm.inference.source import Source
-from murmura.swarm.model_files.folder import ABOUT, has_template, is_library
-from murmura.swarm.tokenizers.loading import load_tokenizer
+from murmura.swarm.inputs.data.chat.template import Template
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.examples.example import Message
+from murmura.swarm.inputs.inference.model import Renderer, RequestError, Switches
+from murmura.swarm.inputs.inference.replies import call_syntax, for_replies
+from murmura.swarm.inputs.inference.source import Source
+from murmura.swarm.inputs.model_files.folder import ABOUT, has_template, is_library
+from murmura.swarm.inputs.tokenizers.loading import load_tokenizer
+from murmura.swarm.runtime.hosting.errors import DeviceError
+from murmura.swarm.runtime.hosting.memory import is_out_of_memory
 
 
 def open_source(

@@ -20,9 +20,9 @@ from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.spec import run_from_plain
 from murmura.protocols.staged_inference.calls import CHUNK_TOKENS, IDLE_S
-from murmura.swarm.inference.source import Source
-from murmura.swarm.kinds.models.registry import model_kind
-from murmura.swarm.staged_inference.client import Prediction
+from murmura.swarm.inputs.inference.source import Source
+from murmura.swarm.inputs.kinds.models.registry import model_kind
+from murmura.swarm.results.staged_inference.client import Prediction
 
 _REQUEST_TOKENS: Final = 32 * CHUNK_TOKENS
 """Fits a control request. The stages work on its chunks concurrently."""

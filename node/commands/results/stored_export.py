@@ -31,10 +31,10 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import remedy
 from murmura.protocols.run.overfitting import Overfitting
 from murmura.protocols.validation import ValidationHistory
-from murmura.swarm.answers.stored import stored_answers
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
-from murmura.swarm.state.checkpoint import Checkpoint
-from murmura.swarm.state.inventory import StoredRun
+from murmura.swarm.runtime.state.checkpoint import Checkpoint
+from murmura.swarm.runtime.state.inventory import StoredRun
+from murmura.swarm.training.answers.stored import stored_answers
 
 
 def export_last_run(

@@ -39,9 +39,9 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.security import SecuritySpec
 from murmura.protocols.step_sizes import StepSize
-from murmura.swarm.script.attached import AttachedLearner
-from murmura.swarm.script.consistency import ConsistencyMonitor
-from murmura.swarm.script.unshared import UnsharedState
+from murmura.swarm.training.script.attached import AttachedLearner
+from murmura.swarm.training.script.consistency import ConsistencyMonitor
+from murmura.swarm.training.script.unshared import UnsharedState
 
 log = logging.getLogger(__name__)
 

@@ -12,10 +12,10 @@ from murmura.node.commands.script.optimizer import script_model
 from murmura.node.commands.script.ranks import SUPPORTED
 from murmura.node.errors import ConfigError
 from murmura.protocols.run import RunSpec, ScriptModelSpec
-from murmura.swarm.hosting.device import free_bytes
-from murmura.swarm.hosting.torch_state import closure_problem, name_of
-from murmura.swarm.script.attached import AttachedLearner, model_spec, named_parameters
-from murmura.swarm.script.identity import (
+from murmura.swarm.runtime.hosting.device import free_bytes
+from murmura.swarm.runtime.hosting.torch_state import closure_problem, name_of
+from murmura.swarm.training.script.attached import AttachedLearner, model_spec, named_parameters
+from murmura.swarm.training.script.identity import (
     Named,
     attached_spec,
     difference,
@@ -23,7 +23,7 @@ from murmura.swarm.script.identity import (
     running_statistics,
     trained_and_frozen,
 )
-from murmura.swarm.script.tensors import FSDP_MODULE, LocalTensors
+from murmura.swarm.training.script.tensors import FSDP_MODULE, LocalTensors
 
 _SHARDED: Final = {"FullyShardedDataParallel": "FSDP1", "DeepSpeedEngine": "DeepSpeed"}
 """By the name of a module's class, so that none of them is imported."""

@@ -21,9 +21,9 @@ from murmura.node.commands.script.peer import Position, ScriptPeer
 from murmura.node.commands.script.ranks import watch_ranks
 from murmura.node.commands.script.schedule import SeekableSchedule, is_step_based
 from murmura.node.errors import ConfigError
-from murmura.swarm.script.attached import AttachedLearner
-from murmura.swarm.script.consistency import ConsistencyMonitor
-from murmura.swarm.script.thread import WITHOUT_END
+from murmura.swarm.training.script.attached import AttachedLearner
+from murmura.swarm.training.script.consistency import ConsistencyMonitor
+from murmura.swarm.training.script.thread import WITHOUT_END
 
 log = logging.getLogger(__name__)
 

@@ -21,8 +21,8 @@ from torch import Tensor
 
 from murmura.node.commands.script.rendezvous import connect
 from murmura.node.errors import NodeError
-from murmura.swarm.hosting.channel import Channel, ChannelClosedError, Message
-from murmura.swarm.script.tensors import LocalTensors, SharedTensors
+from murmura.swarm.runtime.hosting.channel import Channel, ChannelClosedError, Message
+from murmura.swarm.training.script.tensors import LocalTensors, SharedTensors
 
 T = TypeVar("T")
 

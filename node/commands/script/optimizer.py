@@ -29,19 +29,24 @@ from murmura.protocols.run.security import SecuritySpec
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.script import ScriptCollectiveMode
-from murmura.swarm.data.errors import DataError
 from murmura.swarm.gossip.script import ScriptGossipMode
-from murmura.swarm.hosting.torch_state import closure_problem, name_of
+from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.mode import Mode, RunContext
-from murmura.swarm.script.attached import (
+from murmura.swarm.runtime.hosting.torch_state import closure_problem, name_of
+from murmura.swarm.training.script.attached import (
     AttachedLearner,
     ScriptLearner,
     model_spec,
     named_parameters,
 )
-from murmura.swarm.script.consistency import ConsistencyMonitor
-from murmura.swarm.script.thread import WITHOUT_END, GroupStatus, NetworkEndedError, ScriptThread
-from murmura.swarm.script.unshared import UnsharedState
+from murmura.swarm.training.script.consistency import ConsistencyMonitor
+from murmura.swarm.training.script.thread import (
+    WITHOUT_END,
+    GroupStatus,
+    NetworkEndedError,
+    ScriptThread,
+)
+from murmura.swarm.training.script.unshared import UnsharedState
 
 log = logging.getLogger(__name__)
 

@@ -16,9 +16,9 @@ from murmura.node.commands.script.optimizer import MODES, ScriptMode
 from murmura.node.commands.script.progress import ProgressLine
 from murmura.node.errors import NodeError
 from murmura.swarm.mode import Mode, RunContext
-from murmura.swarm.script.attached import AttachedLearner
-from murmura.swarm.script.consistency import ConsistencyMonitor
-from murmura.swarm.script.thread import NetworkEndedError, ScriptThread
+from murmura.swarm.training.script.attached import AttachedLearner
+from murmura.swarm.training.script.consistency import ConsistencyMonitor
+from murmura.swarm.training.script.thread import NetworkEndedError, ScriptThread
 
 log = logging.getLogger(__name__)
 

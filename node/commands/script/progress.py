@@ -7,7 +7,7 @@ import time
 from typing import Final
 
 from murmura.protocols.shown import counted
-from murmura.swarm.script.thread import GroupStatus
+from murmura.swarm.training.script.thread import GroupStatus
 
 _EVERY_S: Final = 60.0
 """The interval between lines while the membership is unchanged."""

@@ -10,7 +10,7 @@ import torch
 import torch.distributed as dist
 
 from murmura.node.errors import ConfigError
-from murmura.swarm.script.tensors import is_sharded
+from murmura.swarm.training.script.tensors import is_sharded
 
 SUPPORTED: Final = "use DDP or FSDP2 (`fully_shard`), with an optimizer of torch.optim"
 _WRAPPERS: Final = {"DistributedDataParallel": "DDP", "FullyShardedDataParallel": "FSDP1"}

@@ -21,7 +21,7 @@ from typing import Final, TypeAlias
 import torch.distributed as dist
 
 from murmura.node.errors import ConfigError
-from murmura.swarm.hosting.channel import Channel
+from murmura.swarm.runtime.hosting.channel import Channel
 
 _Address: TypeAlias = str | tuple[str, int]
 

@@ -21,11 +21,11 @@ from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Natural, Size
 from murmura.protocols.state_calls import PartName
-from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
-from murmura.swarm.calls.rpc import Rpc
-from murmura.swarm.files.fetching import FileFetcher
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.state.checkpoint import (
+from murmura.swarm.inputs.files.fetching import FileFetcher
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.checkpoint import (
     MANIFEST_BYTES_MAX,
     MANIFEST_SUFFIX,
     Checkpoint,
@@ -36,8 +36,8 @@ from murmura.swarm.state.checkpoint import (
     scan,
     stem_of,
 )
-from murmura.swarm.state.chunks import FetchError
-from murmura.swarm.state.copy_files import scan_copies
+from murmura.swarm.runtime.state.chunks import FetchError
+from murmura.swarm.runtime.state.copy_files import scan_copies
 
 log = logging.getLogger(__name__)
 

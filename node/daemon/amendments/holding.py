@@ -18,10 +18,10 @@ from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.amendments.hold import HOLD_S, SERVICE, Held, Hold, permit_statement
 from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
-from murmura.swarm.calls import Caller, Incoming, Refusal
-from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.mode import NotReadyError
-from murmura.swarm.recutting import Gathered, Recutter, Recutting
+from murmura.swarm.runtime.calls import Caller, Incoming, Refusal
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.recutting import Gathered, Recutter, Recutting
 
 HOLD: Final = Rpc(SERVICE, plain(Hold), plain(Held), timeout_s=10.0)
 _POLL_S: Final = 0.5

@@ -24,9 +24,9 @@ from murmura.protocols.amendments.disks import (
 from murmura.protocols.amendments.standing import MEMBERS_MAX
 from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
-from murmura.swarm.calls import Caller, Incoming, Refusal
-from murmura.swarm.calls.rpc import Rpc
-from murmura.swarm.state.checkpoint import Checkpoint, scan
+from murmura.swarm.runtime.calls import Caller, Incoming, Refusal
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.state.checkpoint import Checkpoint, scan
 
 DISK: Final = Rpc(SERVICE, EMPTY, plain(Disk), timeout_s=20.0)
 """Patient, because a member does not answer while it loads torch."""

@@ -20,12 +20,12 @@ from murmura.node.stored.run_file.file_places import OWN_TEXT, TEXT
 from murmura.protocols.amendments.amendment import Phase
 from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.run import ExamplesSpec
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.files.fetching import FileFetcher
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.state.checksums import keep_if_intact
-from murmura.swarm.state.chunks import FetchError
-from murmura.swarm.state.start import parameters_file
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.files.fetching import FileFetcher
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.checksums import keep_if_intact
+from murmura.swarm.runtime.state.chunks import FetchError
+from murmura.swarm.runtime.state.start import parameters_file
 
 log = logging.getLogger(__name__)
 

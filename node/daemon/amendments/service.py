@@ -37,9 +37,9 @@ from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import Hello
 from murmura.protocols.status.services import AmendmentsSection
-from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming
-from murmura.swarm.calls.endpoints import Endpoints
-from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming
+from murmura.swarm.runtime.calls.endpoints import Endpoints
+from murmura.swarm.runtime.calls.rpc import Rpc
 
 log = logging.getLogger(__name__)
 

@@ -15,9 +15,9 @@ from murmura.protocols.amendments.standing import MEMBERS_MAX, SERVICE, Standing
 from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.public import PublicStatus
-from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
-from murmura.swarm.calls.rpc import Rpc
-from murmura.swarm.public_rpcs import BRIEF, STATUS
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.public_rpcs import BRIEF, STATUS
 
 STANDING: Final = Rpc(SERVICE, EMPTY, plain(Standing), timeout_s=10.0)
 

@@ -60,10 +60,10 @@ from murmura.node.stored.run.last_flags import keep_flags, restored_flags
 from murmura.node.stored.run.last_run import RESTARTED, keep_last_run, last_run_of
 from murmura.node.stored.run.membership import Membership
 from murmura.protocols.ids import RunID
-from murmura.swarm.hosting.device_names import names_several
-from murmura.swarm.system.calls import be_nice
-from murmura.swarm.system.readings import process_age_s
-from murmura.swarm.system.tether import end_tethered
+from murmura.swarm.runtime.hosting.device_names import names_several
+from murmura.swarm.runtime.system.calls import be_nice
+from murmura.swarm.runtime.system.readings import process_age_s
+from murmura.swarm.runtime.system.tether import end_tethered
 
 log = logging.getLogger(__name__)
 

@@ -48,8 +48,8 @@ from murmura.node.stored.run_file.reading import memory_max_bytes
 from murmura.node.stored.team.audience import may_reuse
 from murmura.protocols.ids import PeerID
 from murmura.protocols.notices import ADDRESS
-from murmura.swarm.calls import Guard, Rates
-from murmura.swarm.calls.endpoints import SHORT
+from murmura.swarm.runtime.calls import Guard, Rates
+from murmura.swarm.runtime.calls.endpoints import SHORT
 
 
 def assemble(

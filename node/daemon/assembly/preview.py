@@ -23,9 +23,9 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
 from murmura.protocols.run.files import LIST_BYTES_MAX
 from murmura.protocols.team.announcement import content_of
-from murmura.swarm.files.fetching import FileFetcher
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.state.chunks import FetchError
+from murmura.swarm.inputs.files.fetching import FileFetcher
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.chunks import FetchError
 
 _LIST_S: Final = 30.0
 """A member that has just started serves the model's file list only once it has hashed the files."""

@@ -17,13 +17,13 @@ from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import ErrorReply, Hello
 from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus
-from murmura.swarm.calls import Answer, Incoming, Refusal
-from murmura.swarm.calls import Service as WireService
-from murmura.swarm.calls.endpoints import TINY
-from murmura.swarm.files.giving import FILES
-from murmura.swarm.files.manifests import FILES_SERVICE
-from murmura.swarm.public_rpcs import RUN, STATUS
-from murmura.swarm.state.manifest import MANIFEST_BYTES_MAX
+from murmura.swarm.inputs.files.giving import FILES
+from murmura.swarm.inputs.files.manifests import FILES_SERVICE
+from murmura.swarm.runtime.calls import Answer, Incoming, Refusal
+from murmura.swarm.runtime.calls import Service as WireService
+from murmura.swarm.runtime.calls.endpoints import TINY
+from murmura.swarm.runtime.public_rpcs import RUN, STATUS
+from murmura.swarm.runtime.state.manifest import MANIFEST_BYTES_MAX
 
 _REPORTS: Final = Limits(header_bytes_max=REPORT_BYTES_MAX, body_bytes_max=0, tensors_max=0)
 _CHUNKS: Final = Limits(header_bytes_max=4096, body_bytes_max=MANIFEST_BYTES_MAX, tensors_max=1)

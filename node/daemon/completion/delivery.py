@@ -23,10 +23,10 @@ from murmura.protocols.delivery import SERVICE, Action, DeliveryRecord, Receipt,
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import duration
 from murmura.protocols.status.services import DeliverySection
-from murmura.swarm.calls import Incoming, Refusal
-from murmura.swarm.calls.endpoints import SHORT
-from murmura.swarm.state.final import read_final, revision_of
-from murmura.swarm.state.sealed import read_record, write_sealed
+from murmura.swarm.runtime.calls import Incoming, Refusal
+from murmura.swarm.runtime.calls.endpoints import SHORT
+from murmura.swarm.runtime.state.final import read_final, revision_of
+from murmura.swarm.runtime.state.sealed import read_record, write_sealed
 
 log = logging.getLogger(__name__)
 

@@ -16,8 +16,8 @@ from murmura.node.stored.history.model_card import credits_file
 from murmura.node.stored.run.versions import Version
 from murmura.node.stored.runs import read_stored
 from murmura.protocols.ids import RunID
-from murmura.swarm.state.final import write_final
-from murmura.swarm.state.inventory import StoredRun
+from murmura.swarm.runtime.state.final import write_final
+from murmura.swarm.runtime.state.inventory import StoredRun
 
 
 def set_aside(path: Path, paths: Paths, versions: Sequence[Version]) -> Path | None:

@@ -32,7 +32,7 @@ from murmura.node.stored.run.versions import Version
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.overfitting import Overfitting
-from murmura.swarm.answers.stored import stored_overfitting
+from murmura.swarm.training.answers.stored import stored_overfitting
 
 log = logging.getLogger(__name__)
 

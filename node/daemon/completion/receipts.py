@@ -19,9 +19,9 @@ from murmura.protocols.delivery import SERVICE, Receipt, claim
 from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.status.services import ServiceSection
-from murmura.swarm.calls import CALL_FAILURES
-from murmura.swarm.calls.rpc import Rpc
-from murmura.swarm.state.final import revision_of
+from murmura.swarm.runtime.calls import CALL_FAILURES
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.state.final import revision_of
 
 DELIVERY: Final = Rpc(SERVICE, plain(Receipt), EMPTY, timeout_s=10.0)
 _LOOK_S: Final = 2.0

@@ -28,10 +28,10 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.shown import counted, duration
 from murmura.protocols.status.services import CompletionSection
-from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming
-from murmura.swarm.calls.endpoints import SHORT
-from murmura.swarm.calls.rpc import Rpc
-from murmura.swarm.public_rpcs import BRIEF, STATUS
+from murmura.swarm.runtime.calls import CALL_FAILURES, Answer, Incoming
+from murmura.swarm.runtime.calls.endpoints import SHORT
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.public_rpcs import BRIEF, STATUS
 
 log = logging.getLogger(__name__)
 

@@ -24,7 +24,7 @@ from murmura.node.stored.run.siblings import DEVICES, write_siblings
 from murmura.protocols.ids import PeerID
 from murmura.protocols.names import NAME_MAX
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.device_names import names_several
+from murmura.swarm.runtime.hosting.device_names import names_several
 
 _PORT: Final = re.compile(r"/(tcp|udp)/\d+")
 _INHERITED: Final = (

@@ -18,7 +18,7 @@ from murmura.node.machine.control.local import MURMURA
 from murmura.node.machine.host.config import ENV_CONFIG_FILE, ENV_PREFIX, env_name
 from murmura.node.machine.host.paths import ENV_P2PD
 from murmura.node.stored.run.last_run import RESTARTED
-from murmura.swarm.system.tether import tethered_group
+from murmura.swarm.runtime.system.tether import tethered_group
 
 _SILENCE_S: Final = 30.0
 _STOP_REQUEST_S: Final = 2.0

@@ -21,8 +21,8 @@ from murmura.node.services import STEADY_S, backoff_s
 from murmura.protocols.health import STALLED
 from murmura.protocols.status.node import NodeStatus, named_sections
 from murmura.protocols.status.services import DeviceRow, DevicesSection
+from murmura.swarm.inputs.model_files.folder import is_partial
 from murmura.swarm.mode import LastHolderError, NotReadyError
-from murmura.swarm.model_files.folder import is_partial
 
 log = logging.getLogger(__name__)
 

@@ -11,12 +11,12 @@ from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.run import model_store
 from murmura.protocols.run.files import list_of
 from murmura.protocols.run.model import HubRevision, ModelSettings
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.files.chunk_sources import HubSource
-from murmura.swarm.files.hub_model import SMALL_BYTES_MAX, HubModel
-from murmura.swarm.hub.client import HubClient
-from murmura.swarm.huggingface.hub import confirm_origin
-from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.files.chunk_sources import HubSource
+from murmura.swarm.inputs.files.hub_model import SMALL_BYTES_MAX, HubModel
+from murmura.swarm.inputs.hub.client import HubClient
+from murmura.swarm.inputs.huggingface.hub import confirm_origin
+from murmura.swarm.runtime.state.files import replacing, write_all
 
 
 def hub_source(

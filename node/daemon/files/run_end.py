@@ -13,7 +13,7 @@ from murmura.node.daemon.files.transfers import Transfers
 from murmura.node.modes import info_of
 from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.protocols.run import RunSpec
-from murmura.swarm.public_rpcs import BRIEF, STATUS
+from murmura.swarm.runtime.public_rpcs import BRIEF, STATUS
 
 _ASKED_MAX: Final = 8
 

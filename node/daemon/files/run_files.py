@@ -27,15 +27,14 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.files import LIST_BYTES_MAX, NamedFile, list_untrusted
 from murmura.protocols.run.model import AdaptersSpec, ModelDirectory
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.files.chunk_sources import MemberSource
-from murmura.swarm.files.fetching import FileFetcher
-from murmura.swarm.files.published_file import UNVERIFIED_SUFFIX
-from murmura.swarm.files.published_model import PublishedModel
-from murmura.swarm.files.sparse_model import SparseModel
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.kinds.models.registry import model_kind
-from murmura.swarm.model_files.folder import (
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.files.chunk_sources import MemberSource
+from murmura.swarm.inputs.files.fetching import FileFetcher
+from murmura.swarm.inputs.files.published_file import UNVERIFIED_SUFFIX
+from murmura.swarm.inputs.files.published_model import PublishedModel
+from murmura.swarm.inputs.files.sparse_model import SparseModel
+from murmura.swarm.inputs.kinds.models.registry import model_kind
+from murmura.swarm.inputs.model_files.folder import (
     PARTIAL_LIST,
     check_files,
     has_hash,
@@ -43,10 +42,11 @@ from murmura.swarm.model_files.folder import (
     is_model_file,
     is_weight_file,
 )
-from murmura.swarm.models.cut import Cut
-from murmura.swarm.state.checksums import keep_if_intact
-from murmura.swarm.state.chunks import FetchError
-from murmura.swarm.state.start import PARAMETERS_SUFFIX
+from murmura.swarm.inputs.models.cut import Cut
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.checksums import keep_if_intact
+from murmura.swarm.runtime.state.chunks import FetchError
+from murmura.swarm.runtime.state.start import PARAMETERS_SUFFIX
 
 log = logging.getLogger(__name__)
 

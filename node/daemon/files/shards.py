@@ -14,12 +14,12 @@ from murmura.node.daemon.files.transfers import Transfers
 from murmura.node.modes import info_of
 from murmura.protocols.run import RunSpec, ShardsSpec
 from murmura.protocols.run.files import NamedFile
-from murmura.swarm.data.shards.feed import NEXT_SHARDS, Feed, in_thread
-from murmura.swarm.data.shards.opening import Opening
-from murmura.swarm.files.fetching import FileFetcher
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.inputs.data.shards.feed import NEXT_SHARDS, Feed, in_thread
+from murmura.swarm.inputs.data.shards.opening import Opening
+from murmura.swarm.inputs.files.fetching import FileFetcher
+from murmura.swarm.inputs.kinds.models.registry import model_kind
 from murmura.swarm.mode import Progress
+from murmura.swarm.runtime.hosting.compute import ComputeThread
 from murmura.swarm.whole_model.forecast import trained_numbers
 
 _POLL_S: Final = 3.0

@@ -19,24 +19,24 @@ from murmura.node.stored.run_file.reading import options_of
 from murmura.protocols.run import RunSpec, ShardsSpec
 from murmura.protocols.run.files import NamedFile, list_of
 from murmura.protocols.run.model import ModelDirectory
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.shards.cache import SAMPLE_FOLDER
-from murmura.swarm.data.shards.exchange import Members, ShardExchange
-from murmura.swarm.data.shards.feed import in_thread
-from murmura.swarm.data.shards.opening import SHARD_LIST, sources_of
-from murmura.swarm.files.fetching import FileFetcher
-from murmura.swarm.files.published_file import verified_manifest
-from murmura.swarm.files.sparse_model import stored_manifests
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.kinds.opening import save_prepared
-from murmura.swarm.mode_info import NodeOptions
-from murmura.swarm.model_files.folder import (
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.shards.cache import SAMPLE_FOLDER
+from murmura.swarm.inputs.data.shards.exchange import Members, ShardExchange
+from murmura.swarm.inputs.data.shards.feed import in_thread
+from murmura.swarm.inputs.data.shards.opening import SHARD_LIST, sources_of
+from murmura.swarm.inputs.files.fetching import FileFetcher
+from murmura.swarm.inputs.files.published_file import verified_manifest
+from murmura.swarm.inputs.files.sparse_model import stored_manifests
+from murmura.swarm.inputs.kinds.opening import save_prepared
+from murmura.swarm.inputs.model_files.folder import (
     PARTIAL_LIST,
     SPARSE_SUFFIX,
     check_files,
     is_weight_file,
 )
-from murmura.swarm.state.manifest import Manifest
+from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.manifest import Manifest
 
 log = logging.getLogger(__name__)
 

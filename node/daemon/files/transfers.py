@@ -12,9 +12,9 @@ from murmura.node.stored.checkpoints.room import Room
 from murmura.node.stored.run.membership import Membership
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host
-from murmura.swarm.calls import Caller
-from murmura.swarm.files.giving import GivenFiles
-from murmura.swarm.hub.client import HubClient
+from murmura.swarm.inputs.files.giving import GivenFiles
+from murmura.swarm.inputs.hub.client import HubClient
+from murmura.swarm.runtime.calls import Caller
 
 
 @dataclass(slots=True, kw_only=True)

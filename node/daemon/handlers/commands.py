@@ -34,8 +34,8 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
 from murmura.protocols.status.node import NodeStatus
 from murmura.protocols.status.services import AmendmentsSection
+from murmura.swarm.inputs.model_files.folder import is_gguf
 from murmura.swarm.mode import NotReadyError
-from murmura.swarm.model_files.folder import is_gguf
 
 PROTOCOL_VERSION: Final = 1
 PAUSE_S_MAX: Final = 366 * 86_400.0

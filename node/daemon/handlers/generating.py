@@ -17,7 +17,7 @@ from murmura.node.services import Generating
 from murmura.protocols.staged_inference.route import GenerationError
 
 if TYPE_CHECKING:
-    from murmura.swarm.staged_inference.client import GenerationClient
+    from murmura.swarm.results.staged_inference.client import GenerationClient
 
 
 def generation_commands(participation: Participation) -> dict[str, Handler]:

@@ -13,7 +13,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import check_address
 from murmura.protocols.run.public import PublicStatus
 from murmura.protocols.status.remote import TopRow
-from murmura.swarm.public_rpcs import DETAILED, STATUS
+from murmura.swarm.runtime.public_rpcs import DETAILED, STATUS
 
 _ASKED_MAX: Final = 64
 

@@ -39,8 +39,8 @@ from murmura.protocols.run import UnknownRunError
 from murmura.protocols.run.public import RunReply, RunRequest
 from murmura.protocols.schema import SchemaError, Size, decode, encode
 from murmura.protocols.status.services import JoiningSection
-from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
-from murmura.swarm.public_rpcs import RUN
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
+from murmura.swarm.runtime.public_rpcs import RUN
 
 log = logging.getLogger(__name__)
 

@@ -17,10 +17,10 @@ from murmura.node.stored.checkpoints.judged import judged_inventory
 from murmura.node.stored.run_file.file_places import OWN_TEXT, TEXT
 from murmura.protocols.run import ShardsSpec
 from murmura.protocols.run.traits import Feature
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.shards.opening import stored_list
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.shards.opening import stored_list
+from murmura.swarm.inputs.model_files.folder import check_files, has_hash
 from murmura.swarm.mode import NotReadyError, ServesResults
-from murmura.swarm.model_files.folder import check_files, has_hash
 
 _SHARDS_CHECKED: Final = 16
 """A member hashes each shard that it is asked for, so the corpus is sampled."""

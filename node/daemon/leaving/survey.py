@@ -17,10 +17,10 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.run.leaving import Patience, model_holders, stays
 from murmura.protocols.run.public import PublicStatus
 from murmura.protocols.state_calls import StateCall
-from murmura.swarm.calls import CALL_FAILURES
-from murmura.swarm.files.giving import FILES
-from murmura.swarm.files.manifests import VERSION
-from murmura.swarm.public_rpcs import BRIEF, STATUS
+from murmura.swarm.inputs.files.giving import FILES
+from murmura.swarm.inputs.files.manifests import VERSION
+from murmura.swarm.runtime.calls import CALL_FAILURES
+from murmura.swarm.runtime.public_rpcs import BRIEF, STATUS
 
 _CALL_S: Final = 20.0
 _POLL_S: Final = 1.0

@@ -35,7 +35,7 @@ from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.overfitting import Overfitting
 from murmura.protocols.shown import counted, duration, shown
-from murmura.swarm.hosting.load_progress import loaded_share
+from murmura.swarm.runtime.hosting.load_progress import loaded_share
 
 log = logging.getLogger(__name__)
 

@@ -17,7 +17,7 @@ from murmura.node.machine.host.systemd import Supervisor
 from murmura.protocols.founding import ADMISSION, MODEL_HOLDER
 from murmura.protocols.health import GRACE_S, Facts
 from murmura.protocols.lifecycle import LifecycleState
-from murmura.swarm.hosting.progress import chunks_done
+from murmura.swarm.runtime.hosting.progress import chunks_done
 
 log = logging.getLogger(__name__)
 

@@ -21,10 +21,10 @@ from murmura.protocols.presence import PROBLEM_MAX, SERVICE, PresenceTable, Self
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.status.services import PresenceSection
-from murmura.swarm.calls import CALL_FAILURES, Incoming
-from murmura.swarm.calls.endpoints import SHORT
-from murmura.swarm.calls.rpc import Rpc
-from murmura.swarm.state.sealed import read_record, write_sealed
+from murmura.swarm.runtime.calls import CALL_FAILURES, Incoming
+from murmura.swarm.runtime.calls.endpoints import SHORT
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.state.sealed import read_record, write_sealed
 
 PRESENCE: Final = Rpc(SERVICE, plain(Update), EMPTY, timeout_s=20.0)
 WITHHELD: Final = "a problem, which `murmura status` explains on its machine"

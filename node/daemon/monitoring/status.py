@@ -32,9 +32,9 @@ from murmura.protocols.status.node import (
     ResourcesStatus,
     RunStatus,
 )
-from murmura.swarm.hosting.schedule import learning_rate
 from murmura.swarm.mode import Progress
-from murmura.swarm.system.readings import descriptors_open
+from murmura.swarm.runtime.hosting.schedule import learning_rate
+from murmura.swarm.runtime.system.readings import descriptors_open
 
 SCHEMA_VERSION: Final = 1
 """Incremented when a key changes meaning or is removed, but not when one is added."""

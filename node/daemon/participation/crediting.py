@@ -27,7 +27,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.run.public import DetailedStatus
 from murmura.protocols.status.node import named_sections
 from murmura.protocols.status.services import ContributionsSection
-from murmura.swarm.public_rpcs import DETAILED, STATUS
+from murmura.swarm.runtime.public_rpcs import DETAILED, STATUS
 
 log = logging.getLogger(__name__)
 

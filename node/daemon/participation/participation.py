@@ -26,10 +26,10 @@ from murmura.protocols.frames import Limits
 from murmura.protocols.health import Health
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.run import RunSpec
-from murmura.swarm.calls import Caller
-from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.mode import Progress
-from murmura.swarm.system.readings import on_battery
+from murmura.swarm.runtime.calls import Caller
+from murmura.swarm.runtime.calls.endpoints import Endpoints
+from murmura.swarm.runtime.system.readings import on_battery
 
 
 @dataclass(slots=True, kw_only=True)

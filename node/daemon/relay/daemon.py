@@ -37,7 +37,7 @@ from murmura.protocols.relay_access import (
 )
 from murmura.protocols.schema import SchemaError
 from murmura.protocols.shown import size_text
-from murmura.swarm.calls import Rates
+from murmura.swarm.runtime.calls import Rates
 
 log = logging.getLogger(__name__)
 

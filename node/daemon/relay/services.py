@@ -14,8 +14,16 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host
 from murmura.protocols.relay_access import RELAY_PUNCH_SERVICE, RelayToken, RoomReply, Rooms
 from murmura.protocols.replies import ErrorReply, Hello
-from murmura.swarm.calls import Caller, Guard, GuardLimits, Incoming, Rates, Refusal, Service
-from murmura.swarm.calls.endpoints import SHORT
+from murmura.swarm.runtime.calls import (
+    Caller,
+    Guard,
+    GuardLimits,
+    Incoming,
+    Rates,
+    Refusal,
+    Service,
+)
+from murmura.swarm.runtime.calls.endpoints import SHORT
 
 _LIMITS: Final = GuardLimits(accepted_max=768)
 _REFUSAL: Final = ErrorReply(code="wrong-key", reason="this relay needs a valid pass")

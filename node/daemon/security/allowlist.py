@@ -31,9 +31,9 @@ from murmura.protocols.ports import Host, Signer
 from murmura.protocols.replies import Hello
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.protocols.status.services import AllowlistSection
-from murmura.swarm.calls import CALL_FAILURES, Caller, Guard, Incoming, Rates
-from murmura.swarm.calls.endpoints import Endpoints
-from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Guard, Incoming, Rates
+from murmura.swarm.runtime.calls.endpoints import Endpoints
+from murmura.swarm.runtime.calls.rpc import Rpc
 
 log = logging.getLogger(__name__)
 

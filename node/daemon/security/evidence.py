@@ -23,9 +23,9 @@ from murmura.protocols.records import run_key as key_of_run
 from murmura.protocols.schema import Size
 from murmura.protocols.status.services import KnownSection
 from murmura.protocols.verification.evidence import EVIDENCE_BYTES_MAX, Proven, examine_untrusted
-from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Rates
-from murmura.swarm.calls.endpoints import SHORT, TINY, Endpoints
-from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Rates
+from murmura.swarm.runtime.calls.endpoints import SHORT, TINY, Endpoints
+from murmura.swarm.runtime.calls.rpc import Rpc
 
 log = logging.getLogger(__name__)
 

@@ -45,8 +45,8 @@ from murmura.protocols.team.member import (
     Question,
     Reply,
 )
-from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Service
-from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Service
+from murmura.swarm.runtime.calls.rpc import Rpc
 
 log = logging.getLogger(__name__)
 

@@ -14,9 +14,9 @@ from murmura.node.stored.team.store import Queued
 from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.team.upcoming import NAME_MAX, SERVICE, QueueQuestion, Upcoming
-from murmura.swarm.calls import CALL_FAILURES, Incoming
-from murmura.swarm.calls.endpoints import SHORT
-from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.runtime.calls import CALL_FAILURES, Incoming
+from murmura.swarm.runtime.calls.endpoints import SHORT
+from murmura.swarm.runtime.calls.rpc import Rpc
 
 QUEUE: Final = Rpc(SERVICE, plain(QueueQuestion), plain(Upcoming), timeout_s=10.0)
 _ASK_S: Final = 10.0

@@ -21,7 +21,7 @@ from murmura.node.stored.forecast.requirements import check_packages
 from murmura.node.stored.run.own_files import with_own_files
 from murmura.node.stored.run.start import start_lines
 from murmura.node.stored.run_file.file_places import remember_model_folder
-from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.inputs.kinds.models.registry import model_kind
 from murmura.swarm.mode import Judging, RemembersJudges
 
 log = logging.getLogger(__name__)

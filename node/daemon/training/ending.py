@@ -1,4 +1,4 @@
-"""Keeps the record of a run's end (`swarm.state.final`), and finishes from it without a quorum."""
+"""Keeps the record of a run's end (`swarm.runtime.state.final`), and finishes from it without a quorum."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from murmura.protocols.export_guard import ExportGuard, LesserModelError
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Concluding, ExportRefusedError, Mode, Progress
 from murmura.swarm.mode_info import GUARD, ExportOptions
-from murmura.swarm.state.final import FinalRecord, read_final, revision_of, write_final
+from murmura.swarm.runtime.state.final import FinalRecord, read_final, revision_of, write_final
 
 if TYPE_CHECKING:
-    from murmura.swarm.export.stored_model import StoredModel
+    from murmura.swarm.results.export.stored_model import StoredModel
 
 log = logging.getLogger(__name__)
 

@@ -21,9 +21,9 @@ from murmura.protocols.gpu_recovery import has_memory_returned, restart_wait_s, 
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import duration
 from murmura.protocols.status.services import GpuSection
-from murmura.swarm.hosting import device
-from murmura.swarm.hosting.device_names import MPS, device_names
-from murmura.swarm.hosting.errors import DeviceError
+from murmura.swarm.runtime.hosting import device
+from murmura.swarm.runtime.hosting.device_names import MPS, device_names
+from murmura.swarm.runtime.hosting.errors import DeviceError
 
 log = logging.getLogger(__name__)
 

@@ -32,11 +32,11 @@ from murmura.protocols.helping import (
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host
 from murmura.protocols.status.mode import ProgressStatus
-from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming
-from murmura.swarm.calls.endpoints import TINY
-from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.mode import Progress
-from murmura.swarm.public_rpcs import BRIEF, STATUS
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming
+from murmura.swarm.runtime.calls.endpoints import TINY
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.public_rpcs import BRIEF, STATUS
 
 log = logging.getLogger(__name__)
 

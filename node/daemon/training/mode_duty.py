@@ -7,9 +7,9 @@ from collections.abc import Mapping
 import trio
 
 from murmura.node.daemon.participation.participation import Participation
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import Duty, Publishing
-from murmura.swarm.resources import Resources
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.resources import Resources
 
 
 class DutyService:

@@ -49,9 +49,10 @@ from murmura.protocols.run.overfitting import Overfitting
 from murmura.protocols.run.traits import Feature
 from murmura.protocols.status.mode import TrainingSection, ValidationStatus
 from murmura.protocols.validation import best_model_warnings
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting.errors import ClosedError
-from murmura.swarm.hosting.progress import Activity
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.model_files.cache_folder import QUANTIZED, caching, clear_cache
+from murmura.swarm.inputs.model_files.folder import is_gguf
+from murmura.swarm.inputs.model_files.offline import import_libraries
 from murmura.swarm.mode import (
     Audited,
     ExportRefusedError,
@@ -66,16 +67,15 @@ from murmura.swarm.mode import (
     StoresResults,
 )
 from murmura.swarm.mode_info import merge_of, merges
-from murmura.swarm.model_files.cache_folder import QUANTIZED, caching, clear_cache
-from murmura.swarm.model_files.folder import is_gguf
-from murmura.swarm.model_files.offline import import_libraries
-from murmura.swarm.recutting import Recutter, Recutting
-from murmura.swarm.state.checkpoint import CheckpointRefusedError
+from murmura.swarm.runtime.hosting.errors import ClosedError
+from murmura.swarm.runtime.hosting.progress import Activity
+from murmura.swarm.runtime.recutting import Recutter, Recutting
+from murmura.swarm.runtime.state.checkpoint import CheckpointRefusedError
 
 if TYPE_CHECKING:
     from murmura.node.daemon.training.gpu_watch import GpuWatch
-    from murmura.swarm.resources import Resources
-    from murmura.swarm.staged_inference.client import GenerationClient
+    from murmura.swarm.results.staged_inference.client import GenerationClient
+    from murmura.swarm.runtime.resources import Resources
 
 log = logging.getLogger(__name__)
 
@@ -153,7 +153,7 @@ class TrainingService:
 
     async def _run_mode(self, task_status: trio.TaskStatus[None]) -> None:
         # Loads torch: this module is imported before READY.
-        from murmura.swarm.resources import open_resources
+        from murmura.swarm.runtime.resources import open_resources
 
         machine = self._machine
         participation = self._participation
@@ -527,6 +527,6 @@ async def training_of(participation: Participation) -> TrainingService:
 
 
 def _check_gguf(path: Path, run: RunSpec) -> None:
-    from murmura.swarm.export.gguf.writing import check_gguf  # loads torch
+    from murmura.swarm.results.export.gguf.writing import check_gguf  # loads torch
 
     check_gguf(path, run)

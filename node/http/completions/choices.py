@@ -8,9 +8,9 @@ from typing import Final, Protocol
 
 from murmura.node.http.completions.logprobs import Logprobs, TextLogprobs, chat_logprobs
 from murmura.node.http.completions.requests import Request
-from murmura.swarm.inference.completion import Completion, chat_text
-from murmura.swarm.inference.model import LanguageModel, RequestError
-from murmura.swarm.inference.replies import Delta, ReplyParser
+from murmura.swarm.inputs.inference.completion import Completion, chat_text
+from murmura.swarm.inputs.inference.model import LanguageModel, RequestError
+from murmura.swarm.inputs.inference.replies import Delta, ReplyParser
 
 _TEXT_TOKENS: Final = 16
 """OpenAI's default `max_tokens` for `/v1/completions`."""

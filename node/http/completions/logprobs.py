@@ -6,8 +6,8 @@ import codecs
 from collections.abc import Sequence
 from typing import Any, TypeAlias
 
-from murmura.swarm.inference.model import Codec
-from murmura.swarm.inference.scores import Score
+from murmura.swarm.inputs.inference.model import Codec
+from murmura.swarm.inputs.inference.scores import Score
 
 Logprobs: TypeAlias = dict[str, list[Any]]
 """Has one entry per token in each list, so the parts of an answer can be concatenated."""

@@ -12,11 +12,11 @@ from dataclasses import dataclass, field
 from typing import Annotated, Any, Final, Literal, TypeAlias, TypeVar, cast
 
 from murmura.protocols.schema import Fraction, Natural, Positive, Range, SchemaError, Size, decode
-from murmura.swarm.data.examples.example import Message
-from murmura.swarm.data.examples.messages import call_in, tools_in, with_one_system
-from murmura.swarm.data.examples.row import RowError
-from murmura.swarm.inference.model import Switches
-from murmura.swarm.inference.sampling import Sampling
+from murmura.swarm.inputs.data.examples.example import Message
+from murmura.swarm.inputs.data.examples.messages import call_in, tools_in, with_one_system
+from murmura.swarm.inputs.data.examples.row import RowError
+from murmura.swarm.inputs.inference.model import Switches
+from murmura.swarm.inputs.inference.sampling import Sampling
 
 BODY_BYTES_MAX: Final = 1 << 20
 _CHOICES_MAX: Final = 128

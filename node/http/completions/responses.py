@@ -11,9 +11,9 @@ from murmura.node.http.completions.logprobs import Logprobs
 from murmura.node.http.completions.requests import Request
 from murmura.node.http.completions.scheduler import next_piece
 from murmura.node.machine.host.clock import unix_s
-from murmura.swarm.data.chat.adapt import ID_LENGTH
-from murmura.swarm.data.examples.example import ToolCall
-from murmura.swarm.inference.replies import Delta
+from murmura.swarm.inputs.data.chat.adapt import ID_LENGTH
+from murmura.swarm.inputs.data.examples.example import ToolCall
+from murmura.swarm.inputs.inference.replies import Delta
 
 
 class Reply:

@@ -28,7 +28,7 @@ from murmura.node.machine.host.node_user import as_root, followed, owner_of, ref
 from murmura.node.machine.host.paths import Paths, sockets_of
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.status.node import NodeStatus
-from murmura.swarm.system.calls import is_root, peer_uid
+from murmura.swarm.runtime.system.calls import is_root, peer_uid
 
 TIMEOUT_S: Final = 30.0
 """The daemon answers in milliseconds, except while it loads torch: Python holds the GIL until a

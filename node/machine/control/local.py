@@ -20,7 +20,7 @@ from typing import Any, Final, Protocol, Self
 from murmura.node.errors import NodeError
 from murmura.node.machine.control.client import ControlClient
 from murmura.node.machine.host.paths import Paths
-from murmura.swarm.system.readings import family, is_alive
+from murmura.swarm.runtime.system.readings import family, is_alive
 
 MURMURA: Final = (sys.executable, "-P", "-m", "murmura")
 """The `murmura` command for this interpreter. -P keeps the current directory off the import path."""

@@ -33,8 +33,8 @@ from murmura.node.machine.control.messages import (
 )
 from murmura.node.machine.host.paths import make_private_dir
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.swarm.hosting.errors import ClosedError
-from murmura.swarm.system.calls import peer_uid
+from murmura.swarm.runtime.hosting.errors import ClosedError
+from murmura.swarm.runtime.system.calls import peer_uid
 
 log = logging.getLogger(__name__)
 

@@ -26,7 +26,7 @@ from murmura.node.machine.dht.messages import (
 )
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.schema import SchemaError, decode
-from murmura.swarm.system.tether import tethered_group
+from murmura.swarm.runtime.system.tether import tethered_group
 
 log = logging.getLogger(__name__)
 

@@ -42,8 +42,8 @@ from murmura.protocols.pausing import hours_from_text
 from murmura.protocols.relay_access import NO_RELAY, token_from_text
 from murmura.protocols.schema import Range, SchemaError, Size, decode
 from murmura.protocols.stun import server_from_text
-from murmura.swarm.hosting.device_names import device_names, setting_problem
-from murmura.swarm.hosting.speedups import Speedups
+from murmura.swarm.runtime.hosting.device_names import device_names, setting_problem
+from murmura.swarm.runtime.hosting.speedups import Speedups
 
 ENV_PREFIX: Final = "MURMURA_"
 ENV_CONFIG_FILE: Final = "MURMURA_CONFIG"
@@ -169,7 +169,7 @@ class NodeConfig:
     checkpoints: bool = True
     """Write checkpoints, and resume from them after a restart."""
     checkpoint_every_s: Annotated[float, Range(0.1, 86_400.0)] = 60.0
-    """Checkpoints are between one and two such intervals apart; see `swarm.state.cadence`."""
+    """Checkpoints are between one and two such intervals apart; see `swarm.runtime.state.cadence`."""
     checkpoint_every_steps: Annotated[int, Range(1, 2**30)] | None = None
     """Steps between checkpoints instead; of use only when all nodes of a run set the same."""
     checkpoints_kept: Annotated[int, Range(1, 1000)] = 3

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import TypeAlias
 
 from murmura.node.errors import BusyError, file_error
-from murmura.swarm.state.files import is_disk_full, publish
+from murmura.swarm.runtime.state.files import is_disk_full, publish
 
 Writer: TypeAlias = Callable[[Callable[[], None]], None]
 """Runs a write. It may repeat a failed one later instead of raising its error."""

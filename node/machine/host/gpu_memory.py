@@ -10,7 +10,7 @@ from typing import Final
 from urllib.parse import quote, unquote
 
 from murmura.node.machine.host.gpus import has_driver
-from murmura.swarm.hosting.device_names import ALL, device_names
+from murmura.swarm.runtime.hosting.device_names import ALL, device_names
 
 _QUERY: Final = (sys.executable, "-P", "-m", "murmura.node.machine.host.gpu_memory")
 _TIMEOUT_S: Final = 120.0
@@ -107,8 +107,8 @@ def _parsed(word: str) -> tuple[str, Reading]:
 
 
 def _main(wanted: str) -> None:
-    from murmura.swarm.hosting import device
-    from murmura.swarm.hosting.errors import DeviceError
+    from murmura.swarm.runtime.hosting import device
+    from murmura.swarm.runtime.hosting.errors import DeviceError
 
     working = []
     with suppress(DeviceError):

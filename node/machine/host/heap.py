@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from murmura.swarm.system.readings import resident_bytes
+from murmura.swarm.runtime.system.readings import resident_bytes
 
 _CHECK_S: Final = 0.05
 _GROWTH_BYTES: Final = 64 << 20

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 
 from murmura.node.errors import ConfigError, PermissionRefusedError, file_error
 from murmura.protocols.ids import PeerID
-from murmura.swarm.system.calls import flush
+from murmura.swarm.runtime.system.calls import flush
 
 _FILE_PREFIX: Final = bytes.fromhex("08011240")
 """Protobuf: field 1 (key type) = 1, Ed25519; field 2 (data), 64 bytes."""

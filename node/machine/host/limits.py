@@ -13,8 +13,8 @@ from typing import Any, Final
 
 import psutil
 
-from murmura.swarm.system.calls import usable_cores
-from murmura.swarm.system.readings import cpu_model, family
+from murmura.swarm.runtime.system.calls import usable_cores
+from murmura.swarm.runtime.system.readings import cpu_model, family
 
 log = logging.getLogger(__name__)
 

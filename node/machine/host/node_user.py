@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from murmura.node.errors import PermissionRefusedError
-from murmura.swarm.system.calls import as_user, can_switch_user
+from murmura.swarm.runtime.system.calls import as_user, can_switch_user
 
 _LINKS_MAX: Final = 40
 

@@ -12,8 +12,8 @@ import psutil
 
 from murmura.node.machine.host.gpu_memory import known_uuids
 from murmura.node.machine.host.gpus import nvidia_smi
-from murmura.swarm.hosting.device_names import device_names
-from murmura.swarm.system.readings import family
+from murmura.swarm.runtime.hosting.device_names import device_names
+from murmura.swarm.runtime.system.readings import family
 
 _GPU: Final = re.compile(r"^GPU [0-9A-Fa-f]+:.*$", re.MULTILINE)
 _PROCESS: Final = re.compile(r"^\s*Process ID\s*: (\d{1,9})\s*$", re.MULTILINE)

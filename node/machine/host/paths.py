@@ -26,7 +26,7 @@ from typing import Final
 
 from murmura.node.errors import ConfigError, PermissionRefusedError, file_error
 from murmura.protocols.ids import RunID
-from murmura.swarm.system.calls import SOCKET_PATH_BYTES_MAX
+from murmura.swarm.runtime.system.calls import SOCKET_PATH_BYTES_MAX
 
 APPLICATION: Final = "murmura"
 ENV_P2PD: Final = "MURMURA_P2PD"

@@ -17,7 +17,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.protocols.status.services import AllowanceStatus
-from murmura.swarm.calls import Rates
+from murmura.swarm.runtime.calls import Rates
 
 log = logging.getLogger(__name__)
 

@@ -13,9 +13,9 @@ from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.machine.lifecycle.allowance import Allowance
-from murmura.swarm.calls import Rates
-from murmura.swarm.hub.client import HubClient, Meter
-from murmura.swarm.hub.errors import HubError
+from murmura.swarm.inputs.hub.client import HubClient, Meter
+from murmura.swarm.inputs.hub.errors import HubError
+from murmura.swarm.runtime.calls import Rates
 
 
 def node_client(config: NodeConfig, rates: Rates) -> HubClient:

@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from murmura.swarm.hosting.progress import chunks_done
+from murmura.swarm.runtime.hosting.progress import chunks_done
 
 _POLL_S: Final = 0.25
 _EXTEND_S: Final = 30.0

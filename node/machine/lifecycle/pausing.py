@@ -33,7 +33,7 @@ from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.pausing import Facts, Kept, Pausing, hours_from_text
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.protocols.status.services import AllowanceStatus, PausingSection
-from murmura.swarm.system.readings import cores_busy, on_battery
+from murmura.swarm.runtime.system.readings import cores_busy, on_battery
 
 log = logging.getLogger(__name__)
 

@@ -52,7 +52,7 @@ from murmura.protocols.ports import (
     StreamClosedError,
     StreamHandler,
 )
-from murmura.swarm.system.readings import resident_bytes_of
+from murmura.swarm.runtime.system.readings import resident_bytes_of
 
 log = logging.getLogger(__name__)
 

@@ -19,7 +19,7 @@ from murmura.protocols.ports import StreamClosedError, StreamHandler
 log = logging.getLogger(__name__)
 
 STREAMS_MAX: Final = 1024
-"""Concurrent streams over all protocols. swarm.calls.Guard enforces finer limits."""
+"""Concurrent streams over all protocols. swarm.runtime.calls.Guard enforces finer limits."""
 _INFO_S_MAX: Final = 5.0
 _ACCEPT_RETRY_S: Final = 0.1
 _NO_DESCRIPTORS: Final = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}

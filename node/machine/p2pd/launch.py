@@ -1,7 +1,7 @@
 """Exec a program that dies with its parent: `python -I -S launch.py PARENT_PID PROGRAM ARG...`
 
 Kept for programs written against earlier releases. It needs Linux, where the kernel sends SIGKILL
-when the parent thread exits. Nodes use `swarm.system.tether`, which is portable.
+when the parent thread exits. Nodes use `swarm.runtime.system.tether`, which is portable.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ import trio
 
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.container import memory_limit_bytes
-from murmura.swarm.system.readings import resident_bytes_of, total_memory_bytes
+from murmura.swarm.runtime.system.readings import resident_bytes_of, total_memory_bytes
 
 DEFAULT_BYTES_MAX: Final = 1 << 30
 """Room for dozens of stalled TCP streams, each of which may buffer 16 MiB."""

@@ -23,8 +23,8 @@ from murmura.node.machine.p2pd.binary import find_p2pd as find_p2pd
 from murmura.node.machine.p2pd.client import ControlClient, P2pdGoneError
 from murmura.node.machine.p2pd.memory import DEFAULT_BYTES_MAX, collector_environment
 from murmura.protocols.ids import PeerID
-from murmura.swarm.system.calls import SOCKET_PATH_BYTES_MAX
-from murmura.swarm.system.tether import tethered_group
+from murmura.swarm.runtime.system.calls import SOCKET_PATH_BYTES_MAX
+from murmura.swarm.runtime.system.tether import tethered_group
 
 log = logging.getLogger(__name__)
 

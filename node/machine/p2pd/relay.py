@@ -28,8 +28,8 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Host, PeerUnreachableError, Stream, StreamClosedError
 from murmura.protocols.relaying import Circuits, RelayLimits, Verdict
 from murmura.protocols.status.node import RelayingStatus
-from murmura.swarm.calls import Guard, Rates
-from murmura.swarm.calls.rates import TokenBucket
+from murmura.swarm.runtime.calls import Guard, Rates
+from murmura.swarm.runtime.calls.rates import TokenBucket
 
 log = logging.getLogger(__name__)
 

@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 from murmura.node.machine.reachability.rpcs import INTRODUCE, PUNCH
 from murmura.protocols.ids import PeerID
 from murmura.protocols.punching import IntroduceReply, IntroduceRequest, PunchRequest, addresses_at
-from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
 
 ASK_S: Final = 2.0
 """Time for the common peer to contact the other end and respond: two round trips."""

@@ -25,7 +25,7 @@ from murmura.protocols.punching import (
 )
 from murmura.protocols.relaying import relays_between
 from murmura.protocols.status.services import PunchingSection
-from murmura.swarm.calls import CALL_FAILURES, Answer, Caller, CallError, Incoming, Refusal
+from murmura.swarm.runtime.calls import CALL_FAILURES, Answer, Caller, CallError, Incoming, Refusal
 
 LOOK_S: Final = 2.0
 """Interval between checks for relayed peers. Even a dialable one is lost if its relay dies."""

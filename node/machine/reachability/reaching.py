@@ -18,7 +18,7 @@ from murmura.protocols.addresses import host_of, is_open, is_public
 from murmura.protocols.ids import PeerID
 from murmura.protocols.reach import NO_WAY_IN, PORTS_MAX, ReachReply, ReachRequest, Way, reach_from
 from murmura.protocols.status.services import ServiceSection
-from murmura.swarm.calls import CALL_FAILURES, Caller, Incoming, Refusal
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
 
 ASK_FIRST_S: Final = 1.0
 """Delay of the first check; it then doubles. Best before training, as p2pd may have to restart."""

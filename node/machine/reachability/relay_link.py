@@ -17,8 +17,8 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.relay_access import RELAY_PUNCH_SERVICE, RelayPass
 from murmura.protocols.replies import ErrorReply, Hello
 from murmura.protocols.status.services import RelayLinkSection
-from murmura.swarm.calls import CALL_FAILURES, Caller, CallError, Service
-from murmura.swarm.calls.endpoints import SHORT
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, CallError, Service
+from murmura.swarm.runtime.calls.endpoints import SHORT
 
 log = logging.getLogger(__name__)
 

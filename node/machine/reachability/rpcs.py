@@ -15,8 +15,8 @@ from murmura.protocols.punching import (
 )
 from murmura.protocols.reach import REACH_SERVICE, reach_reply_untrusted, reach_request_untrusted
 from murmura.protocols.relay_access import ROOM_SERVICE, room_reply_untrusted
-from murmura.swarm.calls.endpoints import TINY
-from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.runtime.calls.endpoints import TINY
+from murmura.swarm.runtime.calls.rpc import Rpc
 
 REACH: Final = Rpc(
     REACH_SERVICE,

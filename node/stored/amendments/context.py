@@ -7,9 +7,9 @@ from pathlib import Path
 from murmura.node.stored.run.versions import read_version
 from murmura.protocols.amendments.amendment import STATED_CONTEXT
 from murmura.protocols.amendments.chain import Chain
-from murmura.swarm.data.corpus.opening import longest_cached_conversation
-from murmura.swarm.data.corpus.survey import DEFAULT_LIMITS, Limits
-from murmura.swarm.model_files.folder import CONFIG, read_json
+from murmura.swarm.inputs.data.corpus.opening import longest_cached_conversation
+from murmura.swarm.inputs.data.corpus.survey import DEFAULT_LIMITS, Limits
+from murmura.swarm.inputs.model_files.folder import CONFIG, read_json
 
 
 def limits_for(chain: Chain, folder: Path, stated: int | None) -> Limits:

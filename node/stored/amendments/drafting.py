@@ -39,8 +39,8 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
 from murmura.protocols.run.traits import Feature
 from murmura.protocols.shown import counted
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.state.start import parameters_file
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.runtime.state.start import parameters_file
 
 
 @dataclass(frozen=True, slots=True)
@@ -270,9 +270,9 @@ class Drafter:
     def _survey(self, run: RunSpec, request: Request) -> tuple[ExamplesSpec, int | None]:
         """Read the new data as the old was read. Returns it, and the context if not the original."""
         from murmura.node.stored.amendments.context import limits_for
-        from murmura.swarm.data.corpus.summary import summary_of
-        from murmura.swarm.data.corpus.survey import survey
-        from murmura.swarm.data.examples.report import DatasetReport
+        from murmura.swarm.inputs.data.corpus.summary import summary_of
+        from murmura.swarm.inputs.data.corpus.survey import survey
+        from murmura.swarm.inputs.data.examples.report import DatasetReport
 
         if run.has_own_data:
             raise ConfigError(

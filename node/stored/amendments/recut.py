@@ -17,7 +17,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import decode
 from murmura.protocols.shown import counted, shown
 from murmura.protocols.status.node import NodeStatus
-from murmura.swarm.recutting import Gathered
+from murmura.swarm.runtime.recutting import Gathered
 
 
 def check_recuttable(run: RunSpec) -> None:

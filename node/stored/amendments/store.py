@@ -31,7 +31,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import Range, SchemaError, decode, encode
-from murmura.swarm.state.best_files import (
+from murmura.swarm.runtime.state.best_files import (
     BEST,
     HISTORY,
     WHOLE_MODEL,
@@ -39,9 +39,9 @@ from murmura.swarm.state.best_files import (
     scan_best,
     write_history,
 )
-from murmura.swarm.state.checkpoint import FOLDER
-from murmura.swarm.state.copy_files import COPIES
-from murmura.swarm.state.start import AMENDMENTS
+from murmura.swarm.runtime.state.checkpoint import FOLDER
+from murmura.swarm.runtime.state.copy_files import COPIES
+from murmura.swarm.runtime.state.start import AMENDMENTS
 
 log = logging.getLogger(__name__)
 

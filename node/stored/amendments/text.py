@@ -13,7 +13,7 @@ from murmura.protocols.run import ExamplesSpec
 
 def stage_own_text(store: Store, data: ExamplesSpec, place: str) -> None:
     """Copy a phase's data from this machine's files. Raises DataError if they differ, and OSError."""
-    from murmura.swarm.kinds.opening import save_prepared
+    from murmura.swarm.inputs.kinds.opening import save_prepared
 
     make_private_dir(store.files)
     save_prepared(data, store.staged_text(data.sha256, own=True), path=place)

@@ -15,13 +15,13 @@ from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.checkpoints.judged import judged_inventory
 from murmura.protocols.model_standing import Judge, without_evidence
 from murmura.protocols.run import RunSpec
-from murmura.swarm.state.abandoned import abandoned_checkpoints
-from murmura.swarm.state.best_files import scan_best
-from murmura.swarm.state.checkpoint import scan
-from murmura.swarm.state.checksums import sha256_of
-from murmura.swarm.state.copy_files import scan_copies
-from murmura.swarm.state.record_file import read_records
-from murmura.swarm.state.start import PARAMETERS_SUFFIX, parameters_file
+from murmura.swarm.runtime.state.abandoned import abandoned_checkpoints
+from murmura.swarm.runtime.state.best_files import scan_best
+from murmura.swarm.runtime.state.checkpoint import scan
+from murmura.swarm.runtime.state.checksums import sha256_of
+from murmura.swarm.runtime.state.copy_files import scan_copies
+from murmura.swarm.runtime.state.record_file import read_records
+from murmura.swarm.runtime.state.start import PARAMETERS_SUFFIX, parameters_file
 
 Rewind: TypeAlias = int | Literal["best"] | None
 Daemon: TypeAlias = Callable[..., Any]
@@ -142,8 +142,8 @@ def _judge_of(folder: Path, store: Store, run: RunSpec) -> Judge:
 
 def _copy_parameters(source: Path, target: Path) -> None:
     """Leave out a recut's optimizer state and best model."""
-    from murmura.swarm.export.single_file import ExportError, read_export, write_tensors
-    from murmura.swarm.state.portable import parameters_in
+    from murmura.swarm.results.export.single_file import ExportError, read_export, write_tensors
+    from murmura.swarm.runtime.state.portable import parameters_in
 
     try:
         about, tensors = read_export(source)

@@ -17,11 +17,11 @@ from murmura.node.stored.checkpoints.problems import CheckpointProblems
 from murmura.node.stored.checkpoints.room import Room
 from murmura.node.stored.checkpoints.unsaved import Results
 from murmura.protocols.ids import RunID
-from murmura.swarm.state.abandoned import Abandoned, scan_abandoned, surplus
-from murmura.swarm.state.part import Part, PartFacts
+from murmura.swarm.runtime.state.abandoned import Abandoned, scan_abandoned, surplus
+from murmura.swarm.runtime.state.part import Part, PartFacts
 
 if TYPE_CHECKING:
-    from murmura.swarm.hosting.compute import ComputeThread
+    from murmura.swarm.runtime.hosting.compute import ComputeThread
 
 
 class AbandonedWork:
@@ -94,7 +94,7 @@ class AbandonedWork:
 
     def _write(self, part: Part, facts: PartFacts, item: Abandoned) -> Abandoned:
         """In a thread. Several parts may share the directory: a failure leaves it as it was."""
-        from murmura.swarm.state.checkpoint_tensors import write_checkpoint
+        from murmura.swarm.runtime.state.checkpoint_tensors import write_checkpoint
 
         folder = item.folder_in(self._folder)
         state = (part.live or part.snapshot)()
@@ -116,7 +116,7 @@ def _name_of(part: Part) -> str:
 
 def _frozen(part: Part, spare_bytes: int) -> Part | None:
     """Copy a part's present state, if there is memory for it. On the compute thread."""
-    from murmura.swarm.hosting.spool import is_large, spare_share
+    from murmura.swarm.runtime.hosting.spool import is_large, spare_share
 
     size = sum(tensor.nbytes for tensor in part.live()[1].values()) if part.live else 0
     if is_large(size) and size > spare_share(spare_bytes):

@@ -21,16 +21,22 @@ from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.config import NodeConfig
 from murmura.protocols.ids import RunID
 from murmura.protocols.status.services import CheckpointFilesStatus
-from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, delete, expired, scan
-from murmura.swarm.state.files import PARTIAL_SUFFIX
-from murmura.swarm.state.part import Part, PartFacts
+from murmura.swarm.runtime.state.checkpoint import (
+    Checkpoint,
+    CheckpointRefusedError,
+    delete,
+    expired,
+    scan,
+)
+from murmura.swarm.runtime.state.files import PARTIAL_SUFFIX
+from murmura.swarm.runtime.state.part import Part, PartFacts
 
 if TYPE_CHECKING:
     from torch import Tensor
 
     from murmura.protocols.frames import TensorSpec
-    from murmura.swarm.hosting.compute import ComputeThread
-    from murmura.swarm.state.checkpoint_tensors import Draft
+    from murmura.swarm.runtime.hosting.compute import ComputeThread
+    from murmura.swarm.runtime.state.checkpoint_tensors import Draft
 
 log = logging.getLogger(__name__)
 
@@ -112,7 +118,7 @@ class CheckpointFiles:
     async def load(
         self, checkpoint: Checkpoint, expected: Mapping[str, TensorSpec] | None
     ) -> dict[str, Tensor] | None:
-        from murmura.swarm.state.checkpoint_tensors import load_checkpoint
+        from murmura.swarm.runtime.state.checkpoint_tensors import load_checkpoint
 
         try:
             return await trio.to_thread.run_sync(load_checkpoint, checkpoint, expected)
@@ -143,8 +149,8 @@ class CheckpointFiles:
 
     def _capture(self, part: Part, spare_bytes: int) -> tuple[int, Copied]:
         """On the compute thread. Raises OSError."""
-        from murmura.swarm.hosting.spool import is_large, spare_share, staged
-        from murmura.swarm.state.checkpoint_tensors import Draft
+        from murmura.swarm.runtime.hosting.spool import is_large, spare_share, staged
+        from murmura.swarm.runtime.state.checkpoint_tensors import Draft
 
         if part.live is not None:
             version, tensors = part.live()
@@ -156,7 +162,7 @@ class CheckpointFiles:
 
     async def write(self, part: Part, version: int, copied: Copied, facts: PartFacts) -> None:
         """Write one checkpoint. Raises OSError."""
-        from murmura.swarm.state.checkpoint_tensors import Draft, write_checkpoint
+        from murmura.swarm.runtime.state.checkpoint_tensors import Draft, write_checkpoint
 
         def write() -> Checkpoint:
             if isinstance(copied, Draft):

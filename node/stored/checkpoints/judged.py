@@ -10,7 +10,7 @@ from murmura.node.modes import info_of
 from murmura.protocols.model_records import ModelRecord
 from murmura.protocols.model_standing import ModelStanding
 from murmura.protocols.run import RunSpec
-from murmura.swarm.state.inventory import StoredRun, inventory_of
+from murmura.swarm.runtime.state.inventory import StoredRun, inventory_of
 
 
 def judged_inventory(folder: Path, run: RunSpec) -> StoredRun:

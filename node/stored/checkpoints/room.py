@@ -11,9 +11,9 @@ from typing import Final, TypeVar
 import trio
 
 from murmura.node.stored.run.siblings import node_folders
-from murmura.swarm.data.shards import cache
-from murmura.swarm.model_files.cache_folder import QUANTIZED, clear_cache
-from murmura.swarm.state.files import is_disk_full
+from murmura.swarm.inputs.data.shards import cache
+from murmura.swarm.inputs.model_files.cache_folder import QUANTIZED, clear_cache
+from murmura.swarm.runtime.state.files import is_disk_full
 
 log = logging.getLogger(__name__)
 

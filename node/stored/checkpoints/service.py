@@ -26,17 +26,17 @@ from murmura.node.stored.checkpoints.room import Room
 from murmura.node.stored.checkpoints.unsaved import Results
 from murmura.protocols.ids import RunID
 from murmura.protocols.status.services import CheckpointsSection
-from murmura.swarm.state.abandoned import Abandoned
-from murmura.swarm.state.best import BestStore
-from murmura.swarm.state.cadence import Cadence, OwnCadence, spacing_s
-from murmura.swarm.state.checkpoint import FOLDER, Checkpoint
-from murmura.swarm.state.part import Part, PartFacts
+from murmura.swarm.runtime.state.abandoned import Abandoned
+from murmura.swarm.runtime.state.best import BestStore
+from murmura.swarm.runtime.state.cadence import Cadence, OwnCadence, spacing_s
+from murmura.swarm.runtime.state.checkpoint import FOLDER, Checkpoint
+from murmura.swarm.runtime.state.part import Part, PartFacts
 
 if TYPE_CHECKING:
     from torch import Tensor
 
     from murmura.protocols.frames import TensorSpec
-    from murmura.swarm.hosting.compute import ComputeThread
+    from murmura.swarm.runtime.hosting.compute import ComputeThread
 
 log = logging.getLogger(__name__)
 

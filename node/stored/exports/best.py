@@ -12,12 +12,12 @@ from murmura.node.stored.exports.checkpoints import explained, export_checkpoint
 from murmura.node.stored.exports.options import no_best_model
 from murmura.protocols.run import RunSpec
 from murmura.protocols.validation import Validation, ValidationHistory, best_model_warnings
-from murmura.swarm.export.stored_model import PartsMissingError, StoredModel
-from murmura.swarm.hosting.spool import SpooledTensors
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
-from murmura.swarm.state.best_files import WHOLE_MODEL, BestPart
-from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError
-from murmura.swarm.state.checkpoint_tensors import load_checkpoint
+from murmura.swarm.results.export.stored_model import PartsMissingError, StoredModel
+from murmura.swarm.runtime.hosting.spool import SpooledTensors
+from murmura.swarm.runtime.state.best_files import WHOLE_MODEL, BestPart
+from murmura.swarm.runtime.state.checkpoint import Checkpoint, CheckpointRefusedError
+from murmura.swarm.runtime.state.checkpoint_tensors import load_checkpoint
 
 
 def export_best(

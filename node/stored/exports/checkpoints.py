@@ -19,21 +19,26 @@ from murmura.node.stored.exports.options import lesser_model
 from murmura.protocols.export_guard import LesserModelError
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.export.identity import model_hash
-from murmura.swarm.export.single_file import ExportError
-from murmura.swarm.export.stored_model import (
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
+from murmura.swarm.results.export.identity import model_hash
+from murmura.swarm.results.export.single_file import ExportError
+from murmura.swarm.results.export.stored_model import (
     PartsMissingError,
     StoredModel,
     load_parameters,
     load_start,
 )
-from murmura.swarm.export.writing import write_export
-from murmura.swarm.hosting.spool import SpooledTensors
-from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
-from murmura.swarm.state.checkpoint import Checkpoint, CheckpointRefusedError, Refused, latest_first
-from murmura.swarm.state.copy_files import is_compact
-from murmura.swarm.state.inventory import StartFile
+from murmura.swarm.results.export.writing import write_export
+from murmura.swarm.runtime.hosting.spool import SpooledTensors
+from murmura.swarm.runtime.state.checkpoint import (
+    Checkpoint,
+    CheckpointRefusedError,
+    Refused,
+    latest_first,
+)
+from murmura.swarm.runtime.state.copy_files import is_compact
+from murmura.swarm.runtime.state.inventory import StartFile
 
 
 def export_checkpoints(

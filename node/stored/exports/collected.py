@@ -14,10 +14,10 @@ from typing import Any
 from murmura.node.errors import NodeError, file_error
 from murmura.node.stored.exports.destination import check_destination, fingerprint
 from murmura.protocols.run import RunSpec
+from murmura.swarm.inputs.model_files.folder import is_gguf
 from murmura.swarm.mode_info import ExportOptions
-from murmura.swarm.model_files.folder import is_gguf
-from murmura.swarm.state.inventory import StoredRun
-from murmura.swarm.state.start import PARAMETERS_SUFFIX
+from murmura.swarm.runtime.state.inventory import StoredRun
+from murmura.swarm.runtime.state.start import PARAMETERS_SUFFIX
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class CollectedModel:
 
     def copy_to(self, path: Path) -> dict[str, Any]:
         """Return the facts of `write_export`. Raises NodeError."""
-        from murmura.swarm.export.writing import describe, export_facts  # loads torch
+        from murmura.swarm.results.export.writing import describe, export_facts  # loads torch
 
         check_destination(path, self.run)
         try:

@@ -17,7 +17,7 @@ from murmura.protocols.export_guard import ExportGuard
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.traits import Feature
-from murmura.swarm.model_files.folder import ABOUT, is_gguf, is_library
+from murmura.swarm.inputs.model_files.folder import ABOUT, is_gguf, is_library
 
 MODEL_FILE: Final = "model.safetensors"
 _HEADER_BYTES_MAX: Final = 16 << 20

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from murmura.node.errors import ConfigError, NodeError
-from murmura.swarm.hub.errors import explained
-from murmura.swarm.model_files.folder import ABOUT, EXPERTS_INDEX, SMALL_FILES, read_json
+from murmura.swarm.inputs.hub.errors import explained
+from murmura.swarm.inputs.model_files.folder import ABOUT, EXPERTS_INDEX, SMALL_FILES, read_json
 
 _EXPORTED: Final = (*SMALL_FILES, ABOUT, "model*.safetensors", "adapter_*")
 """Patterns of what an export may write, and `from_pretrained` could load in place of newer files."""

@@ -12,7 +12,7 @@ from murmura.protocols.export_guard import LesserModelError
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.overfitting import Overfitting
 from murmura.protocols.validation import Validation
-from murmura.swarm.export.result import option_refusal
+from murmura.swarm.results.export.result import option_refusal
 
 LESSER_MODEL: Final = "lesser-model"
 """The code of a refusal that the option `force` overrides."""

@@ -18,11 +18,11 @@ from murmura.node.modes import info_of
 from murmura.node.stored.forecast.memory import too_large_part
 from murmura.node.stored.run.outline import with_outline
 from murmura.protocols.run import RunSpec
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting.errors import DeviceError
-from murmura.swarm.hosting.threads import load_torch
-from murmura.swarm.measuring import Measured, rate
-from murmura.swarm.system.calls import be_nice, flush
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.runtime.hosting.errors import DeviceError
+from murmura.swarm.runtime.hosting.threads import load_torch
+from murmura.swarm.runtime.measuring import Measured, rate
+from murmura.swarm.runtime.system.calls import be_nice, flush
 
 _BLOCK: Final = 8 << 20
 _WRITTEN_BYTES: Final = 64 << 20

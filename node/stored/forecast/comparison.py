@@ -17,7 +17,7 @@ from murmura.node.stored.forecast.memory import Memory
 from murmura.node.stored.forecast.packing import with_best_packing
 from murmura.node.stored.forecast.plan import Plan, plan_for, scaling_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.planning.estimates import Scaling
+from murmura.swarm.runtime.planning.estimates import Scaling
 
 _ABOUT: Final = 0.9
 _CLEARLY: Final = 1.25

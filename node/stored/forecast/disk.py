@@ -9,7 +9,7 @@ from murmura.node.machine.host.config import NodeConfig
 from murmura.node.modes import info_of
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.model import Transformer
-from murmura.swarm.models import footprint
+from murmura.swarm.inputs.models import footprint
 
 _VALUE_BYTES: Final = 4
 _FURTHER_CHECKPOINTS: Final = 2

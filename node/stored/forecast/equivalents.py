@@ -13,9 +13,9 @@ from murmura.node.stored.forecast.plan import estimate
 from murmura.protocols.recipes import recipe_name
 from murmura.protocols.run import HuggingFaceSpec, RunSpec, run_from_plain
 from murmura.protocols.schema import SchemaError, encode
-from murmura.swarm.planning.batches import filling_batch
-from murmura.swarm.planning.sample_cost import mean_tokens
-from murmura.swarm.planning.tables import MEMBERS_MAX, Workload, plain_values
+from murmura.swarm.runtime.planning.batches import filling_batch
+from murmura.swarm.runtime.planning.sample_cost import mean_tokens
+from murmura.swarm.runtime.planning.tables import MEMBERS_MAX, Workload, plain_values
 from murmura.swarm.whole_model.forecast import trained_numbers
 
 _STAGES: Final = 3

@@ -7,7 +7,7 @@ from typing import Final
 from murmura.node.stored.forecast.cards import Card
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
-from murmura.swarm.models import footprint
+from murmura.swarm.inputs.models import footprint
 
 _LAYER_LAUNCHES_S: Final = 0.003
 """The host's time to queue both passes of a layer. A layer with experts takes twice as long."""

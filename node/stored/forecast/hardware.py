@@ -20,8 +20,12 @@ from murmura.node.stored.forecast.gpu_passes import (
 from murmura.node.stored.forecast.memory import Memory, forecasts
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
-from murmura.swarm.planning.estimates import ASSUMED_MEMBERS, ASSUMED_UPLOAD_BYTES_S, MemberSpeed
-from murmura.swarm.planning.sample_cost import token_flops, work_tokens
+from murmura.swarm.runtime.planning.estimates import (
+    ASSUMED_MEMBERS,
+    ASSUMED_UPLOAD_BYTES_S,
+    MemberSpeed,
+)
+from murmura.swarm.runtime.planning.sample_cost import token_flops, work_tokens
 from murmura.swarm.whole_model.forecast import trained_numbers
 
 FLOPS_PER_CORE: Final = 2e10

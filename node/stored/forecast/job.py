@@ -10,8 +10,8 @@ from murmura.node.stored.forecast.hardware import FLOPS_PER_CORE, FlopRate, Hard
 from murmura.protocols.evidence import ROWS_MIN
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
-from murmura.swarm.planning import watching
-from murmura.swarm.planning.sample_cost import mean_tokens, token_flops, work_tokens
+from murmura.swarm.runtime.planning import watching
+from murmura.swarm.runtime.planning.sample_cost import mean_tokens, token_flops, work_tokens
 
 _PROGRAM_S: Final = 8.0
 """Creating the run, starting a node with torch, exporting and exiting."""

@@ -14,10 +14,10 @@ from murmura.node.machine.host.container import memory_limit_bytes
 from murmura.node.machine.host.gpu_memory import device_count, gpu_memory_bytes, gpu_total_bytes
 from murmura.node.modes import info_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.inputs.kinds.models.registry import model_kind
+from murmura.swarm.inputs.models.footprint import GPU_SHARE
 from murmura.swarm.mode_info import Forecast
-from murmura.swarm.models.footprint import GPU_SHARE
-from murmura.swarm.system.readings import available_memory_bytes, total_memory_bytes
+from murmura.swarm.runtime.system.readings import available_memory_bytes, total_memory_bytes
 
 PROGRAM_BYTES: Final = 500 << 20
 """The memory of a node with torch, p2pd and the DHT, before it has a model."""

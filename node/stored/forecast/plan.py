@@ -19,7 +19,7 @@ from murmura.node.stored.forecast.memory import (
 )
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import Forecast
-from murmura.swarm.planning.estimates import Estimate, Scaling
+from murmura.swarm.runtime.planning.estimates import Estimate, Scaling
 
 DAY_S: Final = 86_400.0
 

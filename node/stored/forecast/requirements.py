@@ -17,7 +17,7 @@ from murmura.node.stored.forecast.memory import check_fits, forecasts
 from murmura.node.stored.run import model_store
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import size_text
-from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.inputs.kinds.models.registry import model_kind
 
 
 @dataclass(frozen=True, slots=True)

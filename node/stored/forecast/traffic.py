@@ -12,7 +12,7 @@ from murmura.node.stored.forecast.plan import DAY_S, estimate
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.traits import Feature
 from murmura.protocols.shown import duration
-from murmura.swarm.planning.estimates import Estimate
+from murmura.swarm.runtime.planning.estimates import Estimate
 
 _SHORT_RUN_S: Final = 3600.0
 """A rate per day would misrepresent a run that ends sooner."""

@@ -15,7 +15,7 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.swarm.planning.sample_cost import mean_tokens
+from murmura.swarm.runtime.planning.sample_cost import mean_tokens
 
 log = logging.getLogger(__name__)
 

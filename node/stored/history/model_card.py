@@ -19,8 +19,8 @@ from murmura.protocols.run.lineage import hyperparameters
 from murmura.protocols.run.model import Ancestor
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
-from murmura.swarm.kinds.models.registry import model_kind
-from murmura.swarm.model_files.folder import ADAPTER_CONFIG
+from murmura.swarm.inputs.kinds.models.registry import model_kind
+from murmura.swarm.inputs.model_files.folder import ADAPTER_CONFIG
 
 _BEGIN: Final = b"<!-- murmura:begin (each export replaces this section) -->"
 _END: Final = b"<!-- murmura:end -->"

@@ -18,7 +18,7 @@ from murmura.protocols.ports import Directory
 from murmura.protocols.records import run_key
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Progress
-from murmura.swarm.presence import ANNOUNCED_S, LOOK_UP_EVERY_S
+from murmura.swarm.runtime.presence import ANNOUNCED_S, LOOK_UP_EVERY_S
 
 _OBSERVE_S: Final = 0.5
 

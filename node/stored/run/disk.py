@@ -10,8 +10,8 @@ from murmura.node.stored.run.siblings import DEVICES, node_folders
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
-from murmura.swarm.state.abandoned import ABANDONED
-from murmura.swarm.state.checkpoint import FOLDER, WHOLE
+from murmura.swarm.runtime.state.abandoned import ABANDONED
+from murmura.swarm.runtime.state.checkpoint import FOLDER, WHOLE
 
 EARLIER: Final = "earlier"
 """Holds the checkpoints from before an amendment."""

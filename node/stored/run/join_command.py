@@ -14,9 +14,9 @@ from murmura.node.stored.run.membership import Membership
 from murmura.node.stored.run_file.file_places import TEXT, who_gets
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import shown
-from murmura.swarm.data.examples.hub import SNAPSHOT
-from murmura.swarm.data.places import is_within
-from murmura.swarm.data.shards.directory import root_of
+from murmura.swarm.inputs.data.examples.hub import SNAPSHOT
+from murmura.swarm.inputs.data.places import is_within
+from murmura.swarm.inputs.data.shards.directory import root_of
 
 _OWN_DATA: Final = "YOUR_DATA"
 

@@ -17,9 +17,14 @@ from murmura.node.stored.run_file.file_places import MODEL
 from murmura.protocols.errors import DataError, RemoteProtocolError
 from murmura.protocols.run.files import NamedFile, list_of, list_untrusted
 from murmura.protocols.run.model import ModelDirectory
-from murmura.swarm.model_files.folder import PARTIAL_LIST, check_files, hashed_file, is_weight_file
-from murmura.swarm.state.checksums import discard_damaged
-from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.inputs.model_files.folder import (
+    PARTIAL_LIST,
+    check_files,
+    hashed_file,
+    is_weight_file,
+)
+from murmura.swarm.runtime.state.checksums import discard_damaged
+from murmura.swarm.runtime.state.files import replacing, write_all
 
 FILE_LIST: Final = "model.files"
 """In a run's directory: the file list whose hash identifies the model."""

@@ -10,9 +10,9 @@ from pathlib import Path
 
 from murmura.node.errors import ConfigError
 from murmura.protocols.run import RunSpec
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.files.hub_model import HubModel
-from murmura.swarm.model_files.folder import is_partial
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.files.hub_model import HubModel
+from murmura.swarm.inputs.model_files.folder import is_partial
 
 
 @contextmanager

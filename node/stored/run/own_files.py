@@ -16,9 +16,9 @@ from murmura.node.stored.run_file.reading import data_place
 from murmura.protocols.run import OwnDataSpec, RunSpec
 from murmura.protocols.run.data import ColumnsSpec, LocalFiles
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.examples.readers import Reader
-from murmura.swarm.data.places import files_of, ordered, taken_literally
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.examples.readers import Reader
+from murmura.swarm.inputs.data.places import files_of, ordered, taken_literally
 
 _FILE: Final = "own-files.json"
 _NAMES: Final = "own-file-names.json"
@@ -62,7 +62,7 @@ def with_own_files(run: RunSpec, config: NodeConfig, folder: Path) -> RunSpec:
     files = LocalFiles(**_keys(files or data) | {"pattern": place})
     needs_task = (is_new and not has_run_file) or (has_columns and reader > Reader.DIALECTS)
     if needs_task and data.chat and not run.objective.reads_pairs:
-        from murmura.swarm.data.tasks.settling import with_certain_task
+        from murmura.swarm.inputs.data.tasks.settling import with_certain_task
 
         files = with_certain_task(files)
     elif not is_new and not files.column and files.columns == ColumnsSpec():

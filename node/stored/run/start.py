@@ -14,7 +14,7 @@ from murmura.node.modes import info_of
 from murmura.node.stored.run.disk import stored_spec
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
-from murmura.swarm.state.start import StartMissingError, checkpoints_for, whole_here
+from murmura.swarm.runtime.state.start import StartMissingError, checkpoints_for, whole_here
 
 
 def start_lines(run: RunSpec, runs: Path) -> list[str]:

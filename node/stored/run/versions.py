@@ -15,7 +15,7 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import Range, encode
 from murmura.protocols.team.announcement import Permit
-from murmura.swarm.state.sealed import read_record, write_sealed
+from murmura.swarm.runtime.state.sealed import read_record, write_sealed
 
 log = logging.getLogger(__name__)
 

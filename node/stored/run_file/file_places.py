@@ -11,8 +11,8 @@ from typing import Final
 
 from murmura.node.stored.run_file.reading import refused_pattern
 from murmura.protocols.run import RunSpec
+from murmura.swarm.inputs.model_files.folder import CONFIG, folder_of
 from murmura.swarm.mode_info import NodeOptions
-from murmura.swarm.model_files.folder import CONFIG, folder_of
 
 log = logging.getLogger(__name__)
 

@@ -14,8 +14,8 @@ from murmura.node.machine.host.coercion import corrected, value_at
 from murmura.protocols.run import DataSpec, RunSpec
 from murmura.protocols.run.tables import TABLES
 from murmura.protocols.schema import SchemaError, decode
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.places import beside
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.places import beside
 
 _PRINTS_TABLE: Final = "`murmura config data PATH --kind examples` prints the table"
 _SEE_HELP: Final = "see `murmura help run-file`"
@@ -94,7 +94,7 @@ def _tables() -> dict[str, tuple[Any, ...]]:
 
 def _hash_line(table: dict[str, Any], folder: Path | None) -> str:
     """Read the data that a table names, and return the lines that the table lacks."""
-    from murmura.swarm.kinds.data.registry import data_kind  # loads numpy
+    from murmura.swarm.inputs.kinds.data.registry import data_kind  # loads numpy
 
     pattern = table.get("pattern")
     if not isinstance(pattern, str):

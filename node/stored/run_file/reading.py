@@ -25,10 +25,10 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.invite import InviteError, invite_from_text
 from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
 from murmura.protocols.schema import SchemaError
-from murmura.swarm.data.errors import DataError, DataMismatchError
-from murmura.swarm.data.places import beside, is_within
-from murmura.swarm.hosting.device_names import MPS, names_several
+from murmura.swarm.inputs.data.errors import DataError, DataMismatchError
+from murmura.swarm.inputs.data.places import beside, is_within
 from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.runtime.hosting.device_names import MPS, names_several
 
 _MOVED: Final = {
     "pipeline.steps": "training.steps",
@@ -261,7 +261,7 @@ def check_data(spec: RunSpec, path: str) -> str:
     try:
         return info_of(spec.mode).check_data(spec, path)
     except DataMismatchError as error:
-        from murmura.swarm.kinds.data.registry import data_kind  # loads numpy
+        from murmura.swarm.inputs.kinds.data.registry import data_kind  # loads numpy
 
         raise ConfigError(str(error), data_kind(spec.data).mismatch_hint(error.where)) from error
     except DataError as error:

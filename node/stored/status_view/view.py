@@ -25,7 +25,7 @@ from murmura.protocols.schema import SchemaError
 from murmura.protocols.shown import shown_all
 from murmura.protocols.status.mode import ModeSection, SampleRow
 from murmura.protocols.status.node import ComputingStatus, NodeStatus
-from murmura.swarm.hosting.progress import TaskProgress
+from murmura.swarm.runtime.hosting.progress import TaskProgress
 
 
 @dataclass(frozen=True, slots=True)

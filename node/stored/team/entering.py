@@ -30,7 +30,7 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.invite import invite_from_text
 from murmura.protocols.run import RunSpec
 from murmura.protocols.team.announcement import content_of
-from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.inputs.kinds.models.registry import model_kind
 
 log = logging.getLogger(__name__)
 

@@ -12,13 +12,13 @@ from murmura.protocols.status.collective import DefenceStatus
 from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.verified import VerifiedLoop
+from murmura.swarm.collective.verification.verifier import Verifier
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.verification.verifier import Verifier
+from murmura.swarm.runtime.resources import Resources
 
 
 class Audit(Defence):
-    """Connects a peer's inner loop to `swarm.verification`."""
+    """Connects a peer's inner loop to `swarm.collective.verification`."""
 
     def __init__(
         self,

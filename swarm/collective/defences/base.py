@@ -14,11 +14,11 @@ from murmura.protocols.collective.plan import Plan
 from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.ids import PeerID
 from murmura.protocols.status.collective import DefenceStatus
-from murmura.swarm.averaging.all_reduce import Averaged, Averager
-from murmura.swarm.averaging.commitments import Committer
-from murmura.swarm.averaging.encoded import Vector
-from murmura.swarm.calls.endpoints import Endpoint
 from murmura.swarm.collective.replica.history import History
+from murmura.swarm.runtime.averaging.all_reduce import Averaged, Averager
+from murmura.swarm.runtime.averaging.commitments import Committer
+from murmura.swarm.runtime.averaging.encoded import Vector
+from murmura.swarm.runtime.calls.endpoints import Endpoint
 
 
 class MeanRejectedError(Exception):

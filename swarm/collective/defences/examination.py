@@ -29,14 +29,14 @@ from murmura.protocols.collective.trust import (
     Trust,
 )
 from murmura.protocols.ids import PeerID
-from murmura.swarm.averaging.all_reduce import Averaged
-from murmura.swarm.averaging.encoded import Vector
-from murmura.swarm.averaging.inputs import Inputs, size_of
-from murmura.swarm.averaging.parts import chunk_spans
-from murmura.swarm.averaging.sketch import BUCKETS, Sketcher
 from murmura.swarm.collective.defences.drift import Drift, compare
 from murmura.swarm.collective.defences.scoring import Chunks, Scorer
-from murmura.swarm.hosting import spool
+from murmura.swarm.runtime.averaging.all_reduce import Averaged
+from murmura.swarm.runtime.averaging.encoded import Vector
+from murmura.swarm.runtime.averaging.inputs import Inputs, size_of
+from murmura.swarm.runtime.averaging.parts import chunk_spans
+from murmura.swarm.runtime.averaging.sketch import BUCKETS, Sketcher
+from murmura.swarm.runtime.hosting import spool
 
 _BIASED: Final = Fault("its updates are unlike the other members'")
 _MISMATCHED: Final = Fault("its sums do not match the updates", 0.5, of_sum=True)

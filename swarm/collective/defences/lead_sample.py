@@ -15,9 +15,9 @@ from murmura.protocols.collective.plan import Plan
 from murmura.protocols.collective.recipe import ROUNDS_MIN
 from murmura.protocols.collective.scores import lead_positions
 from murmura.protocols.run import RunSpec
-from murmura.swarm.data.source import DataSource
-from murmura.swarm.learner.batch import Batch
-from murmura.swarm.learner.task import Task
+from murmura.swarm.inputs.data.source import DataSource
+from murmura.swarm.training.learner.batch import Batch
+from murmura.swarm.training.learner.task import Task
 
 
 class LeadSample:

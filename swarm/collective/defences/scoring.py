@@ -20,12 +20,12 @@ from torch import Tensor
 
 from murmura.protocols.collective.scores import CONTEST_BATCHES, OTHER_DATA, SAME_DATA
 from murmura.protocols.loss_limits import Margin
-from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.methods.base import OuterMethod
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.progress import advance
-from murmura.swarm.learner.batch import Batch
-from murmura.swarm.learner.model import Evaluator
+from murmura.swarm.runtime.averaging.encoded import Vector
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.progress import advance
+from murmura.swarm.training.learner.batch import Batch
+from murmura.swarm.training.learner.model import Evaluator
 
 Chunks: TypeAlias = Iterable[tuple[slice, Tensor]]
 """Values with their places in a fragment. Those for the same place add up."""

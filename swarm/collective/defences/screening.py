@@ -39,13 +39,6 @@ from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.status.collective import DefenceStatus
 from murmura.protocols.status.mode import SuspectRow
-from murmura.swarm.averaging.all_reduce import Averaged, Averager
-from murmura.swarm.averaging.encoded import Vector
-from murmura.swarm.averaging.inputs import size_of
-from murmura.swarm.averaging.sketch import Sketcher
-from murmura.swarm.calls import CALL_FAILURES, Incoming
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.collective.defences.base import Defence, MeanRejectedError, Submission
 from murmura.swarm.collective.defences.examination import Examination, Track
 from murmura.swarm.collective.defences.lead_sample import LeadSample
@@ -53,11 +46,18 @@ from murmura.swarm.collective.defences.scoring import Scorer
 from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.hosting.token_tables import token_table_names
-from murmura.swarm.learner.learner import Learner
 from murmura.swarm.mode import RunContext
-from murmura.swarm.resources import Resources
-from murmura.swarm.state.chunks import FetchError
+from murmura.swarm.runtime.averaging.all_reduce import Averaged, Averager
+from murmura.swarm.runtime.averaging.encoded import Vector
+from murmura.swarm.runtime.averaging.inputs import size_of
+from murmura.swarm.runtime.averaging.sketch import Sketcher
+from murmura.swarm.runtime.calls import CALL_FAILURES, Incoming
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.hosting.token_tables import token_table_names
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.chunks import FetchError
+from murmura.swarm.training.learner.learner import Learner
 
 log = logging.getLogger(__name__)
 

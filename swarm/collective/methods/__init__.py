@@ -9,7 +9,7 @@ from importlib.metadata import entry_points
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Final, cast
 
-from murmura.swarm.data.errors import DataError
+from murmura.swarm.inputs.data.errors import DataError
 
 if TYPE_CHECKING:
     from murmura.swarm.collective.methods.base import OuterMethod

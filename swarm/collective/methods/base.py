@@ -1,6 +1,6 @@
 """The interface of outer methods: what a peer sends in a round, and what the mean does to the shared state.
 
-Shared state is float32 on the CPU and changes by exactly rounded operations (`swarm.hosting.exact`),
+Shared state is float32 on the CPU and changes by exactly rounded operations (`swarm.runtime.hosting.exact`),
 so that peers that take the same means have the same bits on any CPU. All methods run on the compute
 thread, on one fragment at a time.
 """
@@ -17,14 +17,14 @@ from torch import Tensor
 
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.averaging.codecs import BlockCodec
 from murmura.swarm.collective.methods.layout import Fragments
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.device import on_host, send
-from murmura.swarm.hosting.finite import require_finite
-from murmura.swarm.hosting.flat import FlatLayout
-from murmura.swarm.hosting.mixed_vector import MixedVector
-from murmura.swarm.hosting.progress import advance
+from murmura.swarm.runtime.averaging.codecs import BlockCodec
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.device import on_host, send
+from murmura.swarm.runtime.hosting.finite import require_finite
+from murmura.swarm.runtime.hosting.flat import FlatLayout
+from murmura.swarm.runtime.hosting.mixed_vector import MixedVector
+from murmura.swarm.runtime.hosting.progress import advance
 
 
 class OuterMethod(ABC):

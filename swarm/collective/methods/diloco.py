@@ -15,14 +15,14 @@ from torch import Tensor
 
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.methods.base import OuterMethod
 from murmura.swarm.collective.methods.layout import Fragments as Fragments
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.exact import multiply_add
-from murmura.swarm.hosting.finite import largest
-from murmura.swarm.hosting.flat import zeros_like
-from murmura.swarm.hosting.progress import advance
+from murmura.swarm.runtime.averaging.encoded import Vector
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.exact import multiply_add
+from murmura.swarm.runtime.hosting.finite import largest
+from murmura.swarm.runtime.hosting.flat import zeros_like
+from murmura.swarm.runtime.hosting.progress import advance
 
 _SAFE_VALUE: Final = 1e20
 _SAFE_FACTOR: Final = 1e5

@@ -8,8 +8,8 @@ from typing import Final
 import torch
 from torch import Tensor
 
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.flat import FlatLayout
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.flat import FlatLayout
 
 WHOLE: Final = slice(None)
 

@@ -19,13 +19,13 @@ from torch import Tensor
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.frames import TensorSpec
-from murmura.swarm.averaging.codecs import BlockCodec
-from murmura.swarm.calls import WireTensor
 from murmura.swarm.collective.methods.base import OuterMethod
 from murmura.swarm.collective.methods.layout import Fragments
-from murmura.swarm.hosting.flat import zeros_like
-from murmura.swarm.hosting.progress import advance
-from murmura.swarm.tensors.wire import from_wire, to_wire
+from murmura.swarm.runtime.averaging.codecs import BlockCodec
+from murmura.swarm.runtime.calls import WireTensor
+from murmura.swarm.runtime.hosting.flat import zeros_like
+from murmura.swarm.runtime.hosting.progress import advance
+from murmura.swarm.runtime.tensors.wire import from_wire, to_wire
 
 
 class Signs(BlockCodec):

@@ -21,13 +21,13 @@ from murmura.protocols.collective.one_byte import LEVEL_MAX
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
-from murmura.swarm.averaging.codecs import BlockCodec
-from murmura.swarm.calls import WireTensor
 from murmura.swarm.collective.methods.base import OuterMethod
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.flat import spans
-from murmura.swarm.learner.perturbation import Perturbation
-from murmura.swarm.tensors.wire import from_wire, to_wire
+from murmura.swarm.runtime.averaging.codecs import BlockCodec
+from murmura.swarm.runtime.calls import WireTensor
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.flat import spans
+from murmura.swarm.runtime.tensors.wire import from_wire, to_wire
+from murmura.swarm.training.learner.perturbation import Perturbation
 
 
 class Slopes(BlockCodec):

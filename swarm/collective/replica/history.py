@@ -15,7 +15,7 @@ from murmura.protocols.collective.plan import PLAN_BYTES, Plan, from_bytes_untru
 from murmura.protocols.collective.rounds import FIRST_HASH
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.verification.probation import NAME_BYTES
-from murmura.swarm.hosting.module import STEP
+from murmura.swarm.runtime.hosting.module import STEP
 
 PLAN: Final = "plan"
 HASHES: Final = "lines"

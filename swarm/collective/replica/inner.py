@@ -8,10 +8,10 @@ from typing import Any
 
 from torch import Tensor
 
-from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.replica.history import History
-from murmura.swarm.learner.model import NO_CORRECTION, Correction, LocalModel, TrainedBatch
-from murmura.swarm.learner.perturbation import Perturbation
+from murmura.swarm.runtime.averaging.encoded import Vector
+from murmura.swarm.training.learner.model import NO_CORRECTION, Correction, LocalModel, TrainedBatch
+from murmura.swarm.training.learner.perturbation import Perturbation
 
 
 @dataclass(frozen=True, slots=True)

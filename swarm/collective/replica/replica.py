@@ -19,17 +19,17 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.traits import PLUG_IN
 from murmura.protocols.earlier_names import formerly
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.methods.base import OuterMethod
 from murmura.swarm.collective.methods.diloco import Fragments
 from murmura.swarm.collective.replica.history import MEMBERS, PLAN, History, split_names
 from murmura.swarm.collective.replica.inner import Base, InnerLoop
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.mixed_vector import MixedVector
-from murmura.swarm.hosting.module import STEP
-from murmura.swarm.learner.model import Correction, LocalModel, TrainedBatch
-from murmura.swarm.learner.task import Evaluation
+from murmura.swarm.runtime.averaging.encoded import Vector
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.mixed_vector import MixedVector
+from murmura.swarm.runtime.hosting.module import STEP
+from murmura.swarm.training.learner.model import Correction, LocalModel, TrainedBatch
+from murmura.swarm.training.learner.task import Evaluation
 
 _ANCESTRY: Final = "ancestry"
 

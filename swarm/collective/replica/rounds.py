@@ -8,8 +8,8 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.ids import PeerID
-from murmura.swarm.averaging.encoded import Vector
-from murmura.swarm.averaging.tools import Chunk
+from murmura.swarm.runtime.averaging.encoded import Vector
+from murmura.swarm.runtime.averaging.tools import Chunk
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,13 +14,13 @@ from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
-from murmura.swarm.averaging.encoded import Vector
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.inner import Base, InnerLoop
-from murmura.swarm.hosting.schedule import exact_cos, learning_rate
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import NO_CORRECTION, Correction, TrainedBatch
-from murmura.swarm.learner.perturbation import Perturbation
+from murmura.swarm.runtime.averaging.encoded import Vector
+from murmura.swarm.runtime.hosting.schedule import exact_cos, learning_rate
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.model import NO_CORRECTION, Correction, TrainedBatch
+from murmura.swarm.training.learner.perturbation import Perturbation
 
 EPSILON: Final = 1e-3
 """The perturbation of each parameter, as in the paper."""

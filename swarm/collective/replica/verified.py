@@ -21,10 +21,10 @@ from murmura.protocols.verification.probation import WorkCounts
 from murmura.protocols.verification.statements import digest
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.inner import Base, InnerLoop
-from murmura.swarm.hosting.errors import NonFiniteError
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import NO_CORRECTION, Correction, TrainedBatch
-from murmura.swarm.learner.task import Task
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.model import NO_CORRECTION, Correction, TrainedBatch
+from murmura.swarm.training.learner.task import Task
 
 WORKED: Final = "worked"
 ROUNDS_MAX: Final = 4

@@ -26,8 +26,8 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.status.collective import WorkloadStatus
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.rounds import Mean
-from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.mode import NotReadyError, Progress
+from murmura.swarm.training.learner.model import TrainedBatch
 
 
 class Workload(ABC):

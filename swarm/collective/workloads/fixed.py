@@ -18,12 +18,12 @@ from murmura.protocols.collective.plan import WorkReport, report_of, to_bytes
 from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run.quota import Quota
-from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.collective.workloads.base import Workload
-from murmura.swarm.learner.model import TrainedBatch
 from murmura.swarm.mode import RunContext
+from murmura.swarm.runtime.averaging.all_reduce import Averager
+from murmura.swarm.training.learner.model import TrainedBatch
 
 _STEPS_REMEMBERED: Final = 4096
 

@@ -34,16 +34,16 @@ from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
 from murmura.protocols.status.collective import WorkloadStatus
-from murmura.swarm.averaging.all_reduce import Averager
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.rounds import Mean
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.collective.workloads.prefetch import Prefetch
 from murmura.swarm.collective.workloads.throughput import Throughput
-from murmura.swarm.data.shards.feed import NEXT_SHARDS
-from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.learner.sample import SECONDS_MAX as SAMPLE_SECONDS_MAX
+from murmura.swarm.inputs.data.shards.feed import NEXT_SHARDS
 from murmura.swarm.mode import NotReadyError, Progress, RunContext
+from murmura.swarm.runtime.averaging.all_reduce import Averager
+from murmura.swarm.training.learner.model import TrainedBatch
+from murmura.swarm.training.learner.sample import SECONDS_MAX as SAMPLE_SECONDS_MAX
 
 _STILL: Final = "the working members, which are offline or have stopped training"
 _FORCE_HINT: Final = "if they are gone for good, use `murmura resume --force`"

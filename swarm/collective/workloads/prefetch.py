@@ -11,7 +11,7 @@ from murmura.protocols.collective.events import PrepareSamples
 from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.collective.upcoming import last_position, upcoming
 from murmura.protocols.run import RunSpec
-from murmura.swarm.data.source import DataSource
+from murmura.swarm.inputs.data.source import DataSource
 
 _MARGIN_TOKENS: Final = 1 << 20
 """The first rounds are short, and each is up to three times as long as the last."""

@@ -26,10 +26,6 @@ from murmura.protocols.pipeline.audits.events import (
 from murmura.protocols.pipeline.audits.messages import FindingsReport
 from murmura.protocols.pipeline.copies.events import AuditNeeds
 from murmura.protocols.pipeline.view import Record
-from murmura.swarm.calls import Incoming
-from murmura.swarm.calls.endpoints import SHORT
-from murmura.swarm.calls.rpc import Rpc
-from murmura.swarm.hosting.compute import ComputeThread, torch_threads
 from murmura.swarm.mode import NotReadyError, RunContext
 from murmura.swarm.pipeline.audits.examining import Examiner
 from murmura.swarm.pipeline.audits.store import AuditStore
@@ -39,7 +35,11 @@ from murmura.swarm.pipeline.recovery.rollback import Member
 from murmura.swarm.pipeline.stage.hooks import PeerHooks
 from murmura.swarm.pipeline.stage.transcript import Transcript
 from murmura.swarm.pipeline.trainer.shell import TrainerShell
-from murmura.swarm.resources import Resources, interrupt_when_cancelled
+from murmura.swarm.runtime.calls import Incoming
+from murmura.swarm.runtime.calls.endpoints import SHORT
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.hosting.compute import ComputeThread, torch_threads
+from murmura.swarm.runtime.resources import Resources, interrupt_when_cancelled
 
 log = logging.getLogger(__name__)
 

@@ -17,10 +17,7 @@ from murmura.protocols.pipeline.audits.events import Examine, StepChosen
 from murmura.protocols.pipeline.audits.messages import Outcome, Slot, Subject, Trace
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import ids_of
-from murmura.swarm.calls import CALL_FAILURES, Refusal, WireTensor
-from murmura.swarm.data.sequences import Sampler
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.memory import is_out_of_memory
+from murmura.swarm.inputs.data.sequences import Sampler
 from murmura.swarm.mode import RunContext
 from murmura.swarm.pipeline.audits.replay import StageReplay
 from murmura.swarm.pipeline.audits.traces import MICROBATCHES_SHOWN, Evidence, Traces, digest_of
@@ -29,6 +26,9 @@ from murmura.swarm.pipeline.copies.copying import Copying
 from murmura.swarm.pipeline.planning.forecast import layer_groups
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
+from murmura.swarm.runtime.calls import CALL_FAILURES, Refusal, WireTensor
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.memory import is_out_of_memory
 
 log = logging.getLogger(__name__)
 

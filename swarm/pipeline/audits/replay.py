@@ -16,14 +16,14 @@ from torch import Tensor
 
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.module import PARAMETERS
-from murmura.swarm.hosting.progress import watch_layers
-from murmura.swarm.kinds.models.registry import model_kind
-from murmura.swarm.models.contract import StageModule
-from murmura.swarm.models.cut import Cut
+from murmura.swarm.inputs.kinds.models.registry import model_kind
+from murmura.swarm.inputs.models.contract import StageModule
+from murmura.swarm.inputs.models.cut import Cut
 from murmura.swarm.pipeline.stage.objective import stage_objective
 from murmura.swarm.pipeline.stage.sample import joined_sample, sample_of
-from murmura.swarm.state.tensor_file import TensorReader
+from murmura.swarm.runtime.hosting.module import PARAMETERS
+from murmura.swarm.runtime.hosting.progress import watch_layers
+from murmura.swarm.runtime.state.tensor_file import TensorReader
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,12 +21,12 @@ from murmura.protocols.pipeline.audits.messages import (
 )
 from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.progress import RATE_MIN
-from murmura.swarm.calls import Answer, Incoming, Refusal
-from murmura.swarm.calls.rpc import Rpc
 from murmura.swarm.mode import RunContext
 from murmura.swarm.pipeline.stage.transcript import Tensors, Transcript
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
-from murmura.swarm.resources import Resources
+from murmura.swarm.runtime.calls import Answer, Incoming, Refusal
+from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.resources import Resources
 
 MICROBATCHES_SHOWN: Final = 2
 """To each member. With more, an accuser could search for a result that rounding has spoiled."""

@@ -21,7 +21,7 @@ from murmura.swarm.pipeline.audits.traces import Evidence
 from murmura.swarm.pipeline.checks.comparison import Tolerance, deviation
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.shapes import has_length, input_spec, output_spec, target_spec
-from murmura.swarm.tensors.wire import tensor_untrusted
+from murmura.swarm.runtime.tensors.wire import tensor_untrusted
 
 log = logging.getLogger(__name__)
 

@@ -22,16 +22,16 @@ from murmura.protocols.pipeline.calls import WorkCall, WorkReply
 from murmura.protocols.pipeline.routing.route import Kind
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import View
-from murmura.swarm.calls import CALL_FAILURES, Refusal, WireTensor
-from murmura.swarm.data.sequences import Sampler
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.errors import NonFiniteError
-from murmura.swarm.hosting.memory import is_device_full
+from murmura.swarm.inputs.data.sequences import Sampler
 from murmura.swarm.pipeline.checks.sketch import Sketcher
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
 from murmura.swarm.pipeline.transfer.shapes import input_spec, output_spec, target_spec
+from murmura.swarm.runtime.calls import CALL_FAILURES, Refusal, WireTensor
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
+from murmura.swarm.runtime.hosting.memory import is_device_full
 
 _IN_FLIGHT: Final = 4
 _ROUTES_MAX: Final = 8

@@ -27,12 +27,12 @@ from murmura.protocols.pipeline.routing.trainer_events import AskStage
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import View
 from murmura.protocols.run import RunSpec
-from murmura.swarm.calls import CALL_FAILURES, Refusal, WireTensor
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.checks.comparison import FAR, REROUTED_TOKENS, Tolerance, deviation
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
 from murmura.swarm.pipeline.transfer.shapes import input_spec, output_spec
+from murmura.swarm.runtime.calls import CALL_FAILURES, Refusal, WireTensor
+from murmura.swarm.runtime.hosting.compute import ComputeThread
 
 log = logging.getLogger(__name__)
 

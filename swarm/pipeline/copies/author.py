@@ -11,16 +11,16 @@ from torch import Tensor
 from murmura.protocols.pipeline.copies.events import Capture
 from murmura.protocols.pipeline.copies.messages import Certificate, Copy, Form, Round
 from murmura.protocols.validation import Validation
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import RunContext
 from murmura.swarm.pipeline.copies.compact import compact
 from murmura.swarm.pipeline.copies.store import CopyStore, StoredCopy, facts_of
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import part_name
-from murmura.swarm.state.best_files import BestPart
-from murmura.swarm.state.checkpoint import CheckpointRefusedError
-from murmura.swarm.state.checkpoint_tensors import write_checkpoint
-from murmura.swarm.state.snapshot import Packed
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.best_files import BestPart
+from murmura.swarm.runtime.state.checkpoint import CheckpointRefusedError
+from murmura.swarm.runtime.state.checkpoint_tensors import write_checkpoint
+from murmura.swarm.runtime.state.snapshot import Packed
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

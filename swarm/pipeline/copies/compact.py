@@ -14,12 +14,12 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.frames import TensorSpec
-from murmura.swarm.export.stored_model import parameters_of
-from murmura.swarm.hosting.adamw8 import decode_moment, encode_moment
-from murmura.swarm.hosting.flat import FlatLayout
-from murmura.swarm.hosting.module import BUFFERS, PARAMETERS, SCALARS, STEP
-from murmura.swarm.state.copy_files import ROWS
-from murmura.swarm.state.manifest import NamedSpec
+from murmura.swarm.results.export.stored_model import parameters_of
+from murmura.swarm.runtime.hosting.adamw8 import decode_moment, encode_moment
+from murmura.swarm.runtime.hosting.flat import FlatLayout
+from murmura.swarm.runtime.hosting.module import BUFFERS, PARAMETERS, SCALARS, STEP
+from murmura.swarm.runtime.state.copy_files import ROWS
+from murmura.swarm.runtime.state.manifest import NamedSpec
 
 _FIRST: Final = "exp_avg"
 _SECOND: Final = "exp_avg_sq"

@@ -36,10 +36,9 @@ from murmura.protocols.pipeline.copies.messages import (
 )
 from murmura.protocols.pipeline.recovery.holders import Holders
 from murmura.protocols.pipeline.view import Record
-from murmura.swarm.calls import CALL_FAILURES, Answer, Incoming, Refusal
-from murmura.swarm.data.errors import DataError
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.models.footprint import optimizer_vectors
 from murmura.swarm.mode import RunContext
-from murmura.swarm.models.footprint import optimizer_vectors
 from murmura.swarm.pipeline.copies.author import Author
 from murmura.swarm.pipeline.copies.base_weights import BaseWeights, depends_on_members, weights_text
 from murmura.swarm.pipeline.copies.store import CopyStore, StoredCopy
@@ -47,7 +46,8 @@ from murmura.swarm.pipeline.copies.transfer import Downloads, Uploads
 from murmura.swarm.pipeline.recovery.rollback import Member, Rollback
 from murmura.swarm.pipeline.stage.state import StageState
 from murmura.swarm.pipeline.transfer.rpcs import COPIES
-from murmura.swarm.resources import Resources
+from murmura.swarm.runtime.calls import CALL_FAILURES, Answer, Incoming, Refusal
+from murmura.swarm.runtime.resources import Resources
 
 log = logging.getLogger(__name__)
 

@@ -1,4 +1,4 @@
-"""The copies on this node's disk, each with its certificate (`swarm.state.copy_files`)."""
+"""The copies on this node's disk, each with its certificate (`swarm.runtime.state.copy_files`)."""
 
 from __future__ import annotations
 
@@ -24,19 +24,23 @@ from murmura.protocols.pipeline.copies.messages import Certificate, Copy, Form
 from murmura.protocols.pipeline.view import Record
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.protocols.validation import Validation
-from murmura.swarm.hosting.module import STEP
 from murmura.swarm.pipeline.copies.compact import is_state_of
 from murmura.swarm.pipeline.stage.parts import part_name
-from murmura.swarm.state import checkpoint as files
-from murmura.swarm.state.best_files import BestPart
-from murmura.swarm.state.checkpoint import Checkpoint, CheckpointManifest, CheckpointRefusedError
-from murmura.swarm.state.copy_files import COPIES
-from murmura.swarm.state.files import PARTIAL_SUFFIX, publish, replacing, write_all
-from murmura.swarm.state.manifest import NamedSpec
-from murmura.swarm.state.part import PartFacts
-from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
-from murmura.swarm.state.tensor_file import TensorReader
-from murmura.swarm.tensors.wire import check_finite_untrusted, spec_of
+from murmura.swarm.runtime.hosting.module import STEP
+from murmura.swarm.runtime.state import checkpoint as files
+from murmura.swarm.runtime.state.best_files import BestPart
+from murmura.swarm.runtime.state.checkpoint import (
+    Checkpoint,
+    CheckpointManifest,
+    CheckpointRefusedError,
+)
+from murmura.swarm.runtime.state.copy_files import COPIES
+from murmura.swarm.runtime.state.files import PARTIAL_SUFFIX, publish, replacing, write_all
+from murmura.swarm.runtime.state.manifest import NamedSpec
+from murmura.swarm.runtime.state.part import PartFacts
+from murmura.swarm.runtime.state.sealed import FileRefusedError, read_sealed, write_sealed
+from murmura.swarm.runtime.state.tensor_file import TensorReader
+from murmura.swarm.runtime.tensors.wire import check_finite_untrusted, spec_of
 
 log = logging.getLogger(__name__)
 

@@ -17,14 +17,14 @@ from murmura.protocols.validation import Validation
 from murmura.swarm.pipeline.copies.compact import expand, is_state_of
 from murmura.swarm.pipeline.recovery.stored_evidence import judged
 from murmura.swarm.pipeline.stage.parts import part_name
-from murmura.swarm.state.best_files import BestPart, scan_best
-from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, CheckpointRefusedError
-from murmura.swarm.state.checkpoint_tensors import load_checkpoint
-from murmura.swarm.state.copy_files import is_compact
-from murmura.swarm.state.inventory import inventory_of
-from murmura.swarm.state.portable import is_usable, portable_specs, portable_state
-from murmura.swarm.state.snapshot import expected_specs
-from murmura.swarm.state.whole_models import whole_models
+from murmura.swarm.runtime.state.best_files import BestPart, scan_best
+from murmura.swarm.runtime.state.checkpoint import FOLDER, Checkpoint, CheckpointRefusedError
+from murmura.swarm.runtime.state.checkpoint_tensors import load_checkpoint
+from murmura.swarm.runtime.state.copy_files import is_compact
+from murmura.swarm.runtime.state.inventory import inventory_of
+from murmura.swarm.runtime.state.portable import is_usable, portable_specs, portable_state
+from murmura.swarm.runtime.state.snapshot import expected_specs
+from murmura.swarm.runtime.state.whole_models import whole_models
 
 log = logging.getLogger(__name__)
 
@@ -59,7 +59,7 @@ def model_state(
 def portable_model_untrusted(
     run: RunSpec, found: list[Checkpoint], parameters: Mapping[str, Mapping[str, TensorSpec]]
 ) -> tuple[int, dict[str, Tensor]] | None:
-    """Like `model_state`, as in `swarm.state.portable`. None if training cannot continue from it.
+    """Like `model_state`, as in `swarm.runtime.state.portable`. None if training cannot continue from it.
 
     Args:
       parameters: those of each stage, by its part's name.

@@ -21,13 +21,13 @@ from murmura.protocols.pipeline.copies.messages import (
 )
 from murmura.protocols.pipeline.copies.pacing import PIECE_BYTES_MIN, Pacer
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.swarm.calls import Answer, Refusal
-from murmura.swarm.calls.messages import WireTensor
 from murmura.swarm.mode import RunContext
 from murmura.swarm.pipeline.copies.store import CopyStore, StoredCopy
 from murmura.swarm.pipeline.stage.parts import parameter_specs
 from murmura.swarm.pipeline.transfer.rpcs import CERTIFICATE, COPIES
-from murmura.swarm.resources import Resources
+from murmura.swarm.runtime.calls import Answer, Refusal
+from murmura.swarm.runtime.calls.messages import WireTensor
+from murmura.swarm.runtime.resources import Resources
 
 _TURN_S: Final = 2.0
 _STATE_FACTOR: Final = 4

@@ -9,9 +9,9 @@ from typing import Final
 from murmura.protocols.pipeline.copies.pacing import LINK_SHARE
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.planning.estimates import ASSUMED_UPLOAD_BYTES_S
-from murmura.swarm.planning.sample_cost import mean_tokens
-from murmura.swarm.planning.tables import Commented, ModeTable, Table, Workload
+from murmura.swarm.runtime.planning.estimates import ASSUMED_UPLOAD_BYTES_S
+from murmura.swarm.runtime.planning.sample_cost import mean_tokens
+from murmura.swarm.runtime.planning.tables import Commented, ModeTable, Table, Workload
 
 _ROUND_S_MAX: Final = 900.0
 """A crash costs up to two rounds of copies."""

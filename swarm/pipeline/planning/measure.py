@@ -12,11 +12,11 @@ from torch import Tensor
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.device import find_device, precision
-from murmura.swarm.measuring import Measured, rate
 from murmura.swarm.pipeline.stage.model import HostedStage, open_stage
 from murmura.swarm.pipeline.transfer.shapes import input_spec, target_spec
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.device import find_device, precision
+from murmura.swarm.runtime.measuring import Measured, rate
 
 _STEPS: Final = 2
 """The first step allocates the optimizer's state."""

@@ -19,8 +19,8 @@ from murmura.protocols.pipeline.performance import Capacity, Performance
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted
+from murmura.swarm.inputs.models.cut import Cut, cost_of, cut_for, layers_for_speed
 from murmura.swarm.mode_info import Forecast
-from murmura.swarm.models.cut import Cut, cost_of, cut_for, layers_for_speed
 from murmura.swarm.pipeline.planning.forecast import forecast_of
 from murmura.swarm.pipeline.planning.sizing import checkpoint_bytes
 from murmura.swarm.pipeline.transfer.shapes import stage_cut

@@ -8,8 +8,8 @@ from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.models import footprint
-from murmura.swarm.models.cut import even_layers
+from murmura.swarm.inputs.models import footprint
+from murmura.swarm.inputs.models.cut import even_layers
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 
 

@@ -7,7 +7,7 @@ from collections import deque
 from typing import Final
 
 from murmura.protocols.run import RunSpec
-from murmura.swarm.answers.final import whole_run_seconds
+from murmura.swarm.training.answers.final import whole_run_seconds
 
 _NEWEST_WEIGHT: Final = 0.2
 _TYPICAL_OF: Final = 15

@@ -14,10 +14,10 @@ from murmura.protocols.pipeline.copies.pacing import LINK_SHARE
 from murmura.protocols.pipeline.copies.rounds import INTERVAL_S
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.models import footprint
-from murmura.swarm.models.cut import cost_of
+from murmura.swarm.inputs.models import footprint
+from murmura.swarm.inputs.models.cut import cost_of
 from murmura.swarm.pipeline.transfer.shapes import as_sent, output_spec, stage_cut
-from murmura.swarm.planning.estimates import (
+from murmura.swarm.runtime.planning.estimates import (
     ASSUMED_ROUND_TRIP_S,
     Estimate,
     MemberSpeed,

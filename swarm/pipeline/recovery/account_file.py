@@ -21,8 +21,8 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.pipeline.recovery.audits_file import read_state
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, read_journal
-from murmura.swarm.state.final import read_final
-from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
+from murmura.swarm.runtime.state.final import read_final
+from murmura.swarm.runtime.state.sealed import FileRefusedError, read_sealed, write_sealed
 
 log = logging.getLogger(__name__)
 

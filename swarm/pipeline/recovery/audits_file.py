@@ -10,7 +10,7 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.pipeline.audits.disputes import AuditState
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
+from murmura.swarm.runtime.state.sealed import FileRefusedError, read_sealed, write_sealed
 
 log = logging.getLogger(__name__)
 

@@ -10,8 +10,8 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import LAST_RECORDS_MAX
 from murmura.protocols.pipeline.messages import Records
 from murmura.protocols.pipeline.view import Member, Record
-from murmura.swarm.calls import Caller
 from murmura.swarm.pipeline.transfer.rpcs import LEDGER
+from murmura.swarm.runtime.calls import Caller
 
 _SEND_S: Final = 5.0
 """A member that misses the record that released this node waits until its own drain ends.

@@ -23,9 +23,9 @@ from murmura.protocols.pipeline.recovery.restart_messages import Back, Running
 from murmura.protocols.pipeline.term import history_of, shown
 from murmura.protocols.pipeline.view import Record
 from murmura.protocols.shown import counted
-from murmura.swarm.calls import Caller
 from murmura.swarm.mode import RestartNeededError
 from murmura.swarm.pipeline.transfer.rpcs import RESTART
+from murmura.swarm.runtime.calls import Caller
 
 log = logging.getLogger(__name__)
 

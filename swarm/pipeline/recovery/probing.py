@@ -11,14 +11,14 @@ import trio
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.swarm.calls import (
+from murmura.swarm.pipeline.transfer.rpcs import LEDGER
+from murmura.swarm.runtime.calls import (
     Caller,
     CallError,
     CallTimeoutError,
     PeerUnreachableError,
     StreamClosedError,
 )
-from murmura.swarm.pipeline.transfer.rpcs import LEDGER
 
 log = logging.getLogger(__name__)
 

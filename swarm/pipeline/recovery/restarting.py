@@ -37,13 +37,13 @@ from murmura.protocols.pipeline.recovery.restart_messages import OFFERS_MAX, Off
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Member, Record
 from murmura.protocols.schema import SchemaError, decode
-from murmura.swarm.calls import Caller
-from murmura.swarm.driver import Driver
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, read_journal
 from murmura.swarm.pipeline.recovery.vote_file import VOTE, Kept, read_vote, sync_file, write_vote
 from murmura.swarm.pipeline.transfer.rpcs import RESTART
-from murmura.swarm.state.checkpoint import Checkpoint
-from murmura.swarm.state.sealed import FileRefusedError
+from murmura.swarm.runtime.calls import Caller
+from murmura.swarm.runtime.driver import Driver
+from murmura.swarm.runtime.state.checkpoint import Checkpoint
+from murmura.swarm.runtime.state.sealed import FileRefusedError
 
 log = logging.getLogger(__name__)
 

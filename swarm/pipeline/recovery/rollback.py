@@ -17,8 +17,8 @@ from murmura.protocols.pipeline.recovery.lost_majority import (
 )
 from murmura.protocols.pipeline.recovery.restart_messages import Back, GoBack, RestartCast, Running
 from murmura.protocols.pipeline.view import Record
-from murmura.swarm.calls import Caller
 from murmura.swarm.pipeline.transfer.rpcs import RESTART
+from murmura.swarm.runtime.calls import Caller
 
 log = logging.getLogger(__name__)
 

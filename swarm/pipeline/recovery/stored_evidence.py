@@ -14,8 +14,8 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.pipeline.recovery.account_file import inherited_account, read_account
 from murmura.swarm.pipeline.recovery.audits_file import read_state
 from murmura.swarm.pipeline.recovery.journal import stored_record
-from murmura.swarm.state.inventory import StoredRun, inventory_of
-from murmura.swarm.state.record_file import SealedRecords, read_records, write_records
+from murmura.swarm.runtime.state.inventory import StoredRun, inventory_of
+from murmura.swarm.runtime.state.record_file import SealedRecords, read_records, write_records
 
 
 def read_evidence(folder: Path, run: RunSpec) -> Evidence:

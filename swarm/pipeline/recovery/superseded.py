@@ -10,11 +10,11 @@ import trio
 from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.pipeline.view import Record, is_of_history, parted_at
 from murmura.protocols.shown import counted
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import CheckpointStore
-from murmura.swarm.state.abandoned import Abandoned
-from murmura.swarm.state.checkpoint import Checkpoint
-from murmura.swarm.state.part import Part, PartFacts
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.abandoned import Abandoned
+from murmura.swarm.runtime.state.checkpoint import Checkpoint
+from murmura.swarm.runtime.state.part import Part, PartFacts
 
 log = logging.getLogger(__name__)
 

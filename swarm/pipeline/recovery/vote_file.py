@@ -11,8 +11,8 @@ from typing import Final
 from murmura.protocols.ids import RunID
 from murmura.protocols.pipeline.recovery.restart_events import Vote
 from murmura.protocols.schema import Natural, SchemaError, decode, encode
-from murmura.swarm.state.files import sync_path
-from murmura.swarm.state.sealed import FileRefusedError, read_sealed, write_sealed
+from murmura.swarm.runtime.state.files import sync_path
+from murmura.swarm.runtime.state.sealed import FileRefusedError, read_sealed, write_sealed
 
 log = logging.getLogger(__name__)
 

@@ -30,8 +30,9 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import ChunkCall, PartCall
 from murmura.protocols.pipeline.events import StartReduce
 from murmura.protocols.pipeline.progress import RATE_MIN
-from murmura.swarm.averaging.butterfly import part_slices, reduce_part, squared_norm
-from murmura.swarm.calls import (
+from murmura.swarm.pipeline.stage.gradient import ReducedGradient
+from murmura.swarm.runtime.averaging.butterfly import part_slices, reduce_part, squared_norm
+from murmura.swarm.runtime.calls import (
     CALL_FAILURES,
     Answer,
     Caller,
@@ -41,10 +42,9 @@ from murmura.swarm.calls import (
     Refusal,
     StreamClosedError,
 )
-from murmura.swarm.calls.rpc import Response, Rpc
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.pipeline.stage.gradient import ReducedGradient
-from murmura.swarm.tensors.wire import bytes_of, spec_of, tensor_untrusted, to_wire
+from murmura.swarm.runtime.calls.rpc import Response, Rpc
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.tensors.wire import bytes_of, spec_of, tensor_untrusted, to_wire
 
 T = TypeVar("T")
 OnContribution: TypeAlias = Callable[[PeerID, Tensor, int], None]

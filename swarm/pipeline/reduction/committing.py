@@ -10,7 +10,6 @@ from torch import Tensor
 
 from murmura.protocols.pipeline.events import Event, ReduceFailed, ReduceFinished, StartReduce
 from murmura.protocols.pipeline.view import Record
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.reduction.all_reduce import (
     Reduction,
     ReductionFailedError,
@@ -18,6 +17,7 @@ from murmura.swarm.pipeline.reduction.all_reduce import (
 from murmura.swarm.pipeline.reduction.gradient_check import GradientCheck
 from murmura.swarm.pipeline.stage.gradient import ReducedGradient
 from murmura.swarm.pipeline.stage.state import StageState
+from murmura.swarm.runtime.hosting.compute import ComputeThread
 
 log = logging.getLogger(__name__)
 

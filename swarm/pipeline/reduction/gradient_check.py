@@ -25,8 +25,6 @@ from murmura.protocols.pipeline.steps.rejections import Rejection
 from murmura.protocols.pipeline.steps.screening import Observed, Screening
 from murmura.protocols.pipeline.view import View, ids_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.averaging.butterfly import part_slices
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.checks.recompute import Replay
 from murmura.swarm.pipeline.checks.sketch import Sketcher
 from murmura.swarm.pipeline.reduction.all_reduce import Reduction
@@ -34,6 +32,8 @@ from murmura.swarm.pipeline.stage.gradient import ReducedGradient
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.trainer.shell import TrainerShell
 from murmura.swarm.pipeline.transfer.boundary import coding_error
+from murmura.swarm.runtime.averaging.butterfly import part_slices
+from murmura.swarm.runtime.hosting.compute import ComputeThread
 
 log = logging.getLogger(__name__)
 

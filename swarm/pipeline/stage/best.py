@@ -14,13 +14,13 @@ from torch import Tensor
 
 from murmura.protocols.pipeline.view import Record
 from murmura.protocols.validation import Validation
-from murmura.swarm.calls import Refusal
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import part_name
-from murmura.swarm.state.best import BestStore
-from murmura.swarm.state.best_files import BestPart
-from murmura.swarm.state.checkpoint import CheckpointRefusedError
-from murmura.swarm.state.part import Part
+from murmura.swarm.runtime.calls import Refusal
+from murmura.swarm.runtime.state.best import BestStore
+from murmura.swarm.runtime.state.best_files import BestPart
+from murmura.swarm.runtime.state.checkpoint import CheckpointRefusedError
+from murmura.swarm.runtime.state.part import Part
 
 BEST_PREFIX: Final = "best/"
 

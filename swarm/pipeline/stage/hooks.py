@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import Record
-from murmura.swarm.models.cut import Cut
-from murmura.swarm.state.part import Part
+from murmura.swarm.inputs.models.cut import Cut
+from murmura.swarm.runtime.state.part import Part
 
 if TYPE_CHECKING:
     from torch import Tensor

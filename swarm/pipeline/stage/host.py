@@ -38,10 +38,7 @@ from murmura.protocols.pipeline.steps.tally import Attempt, Work
 from murmura.protocols.pipeline.steps.tally import Refusal as TallyRefusal
 from murmura.protocols.pipeline.view import ids_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.calls import Answer, Incoming, Refusal, WireTensor
-from murmura.swarm.data.sequences import Sampler
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.errors import BusyError, ClosedError, NonFiniteError, WrongStepError
+from murmura.swarm.inputs.data.sequences import Sampler
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.server import StageServer
 from murmura.swarm.pipeline.stage.tally_host import TallyHost, bit_of
@@ -58,7 +55,15 @@ from murmura.swarm.pipeline.transfer.shapes import (
     output_spec,
     target_spec,
 )
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.calls import Answer, Incoming, Refusal, WireTensor
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.errors import (
+    BusyError,
+    ClosedError,
+    NonFiniteError,
+    WrongStepError,
+)
+from murmura.swarm.runtime.tensors.wire import to_wire
 
 log = logging.getLogger(__name__)
 

@@ -4,7 +4,7 @@ Rules:
   - The backward pass recomputes the forward pass unless it is cached (`kept`), so any replica can serve any call.
   - Inputs may be on any device. Results stay on the stage's, where they are encoded.
   - Steps count from 0. `version` is the number of optimizer steps applied, and so the current step.
-  - Gradients accumulate per microbatch. `swarm.hosting.module` implements accumulation and snapshots.
+  - Gradients accumulate per microbatch. `swarm.runtime.hosting.module` implements accumulation and snapshots.
 
 Shapes: m microbatches in one call, B = m * sequences, T tokens, C = width, n parameters.
 """
@@ -26,24 +26,24 @@ from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import LOSS_MAX
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.device import (
+from murmura.swarm.inputs.kinds.models.registry import build_stage
+from murmura.swarm.inputs.models.contract import StageModule
+from murmura.swarm.inputs.models.footprint import gpu_activation_bytes
+from murmura.swarm.pipeline.stage.activations import KeptForwards
+from murmura.swarm.pipeline.stage.objective import stage_objective
+from murmura.swarm.pipeline.stage.sample import joined_sample, sample_of
+from murmura.swarm.pipeline.transfer.shapes import microbatches_of, stage_cut
+from murmura.swarm.runtime.hosting.device import (
     find_device,
     has_own_memory,
     precision,
     release_cache,
 )
-from murmura.swarm.hosting.errors import NonFiniteError
-from murmura.swarm.hosting.finite import require_finite
-from murmura.swarm.hosting.memory import Shortage, is_device_full
-from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.hosting.schedule import exact_cos, learning_rate
-from murmura.swarm.kinds.models.registry import build_stage
-from murmura.swarm.models.contract import StageModule
-from murmura.swarm.models.footprint import gpu_activation_bytes
-from murmura.swarm.pipeline.stage.activations import KeptForwards
-from murmura.swarm.pipeline.stage.objective import stage_objective
-from murmura.swarm.pipeline.stage.sample import joined_sample, sample_of
-from murmura.swarm.pipeline.transfer.shapes import microbatches_of, stage_cut
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
+from murmura.swarm.runtime.hosting.finite import require_finite
+from murmura.swarm.runtime.hosting.memory import Shortage, is_device_full
+from murmura.swarm.runtime.hosting.module import HostedModule
+from murmura.swarm.runtime.hosting.schedule import exact_cos, learning_rate
 
 log = logging.getLogger(__name__)
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.models.contract import StageModule
-from murmura.swarm.objectives.base import StageObjective
-from murmura.swarm.objectives.registry import objective_kind
+from murmura.swarm.inputs.models.contract import StageModule
+from murmura.swarm.training.objectives.base import StageObjective
+from murmura.swarm.training.objectives.registry import objective_kind
 
 
 def stage_objective(run: RunSpec, module: StageModule) -> StageObjective:

@@ -8,12 +8,12 @@ from torch import Tensor
 
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.module import STEP
-from murmura.swarm.kinds.models.registry import model_kind
+from murmura.swarm.inputs.kinds.models.registry import model_kind
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
-from murmura.swarm.state.part import Part
-from murmura.swarm.state.snapshot import expected_specs
+from murmura.swarm.runtime.hosting.module import STEP
+from murmura.swarm.runtime.state.part import Part
+from murmura.swarm.runtime.state.snapshot import expected_specs
 
 
 def part_name(stage: int) -> str:

@@ -15,13 +15,13 @@ import trio
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import StateCall
-from murmura.swarm.calls import Answer, Incoming, Refusal
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import part_name
-from murmura.swarm.state.rpcs import STATE
-from murmura.swarm.state.snapshot import Packed, Snapshot
-from murmura.swarm.state.transfer import Snapshots, run_sized
+from murmura.swarm.runtime.calls import Answer, Incoming, Refusal
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.rpcs import STATE
+from murmura.swarm.runtime.state.snapshot import Packed, Snapshot
+from murmura.swarm.runtime.state.transfer import Snapshots, run_sized
 
 PINNED_PREFIX: Final = "parameters/"
 _EXPORTERS_MAX: Final = 4

@@ -17,19 +17,19 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.device import release_cache
-from murmura.swarm.hosting.errors import (
+from murmura.swarm.pipeline.stage.model import HostedStage, LossResult
+from murmura.swarm.pipeline.stage.throughput import Pass, PassTimes
+from murmura.swarm.pipeline.transfer.boundary import Outgoing, coding_error
+from murmura.swarm.pipeline.transfer.shapes import microbatches_of
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.device import release_cache
+from murmura.swarm.runtime.hosting.errors import (
     ClosedError,
     NonFiniteError,
     StepAheadError,
     StepPassedError,
 )
-from murmura.swarm.hosting.memory import is_device_full
-from murmura.swarm.pipeline.stage.model import HostedStage, LossResult
-from murmura.swarm.pipeline.stage.throughput import Pass, PassTimes
-from murmura.swarm.pipeline.transfer.boundary import Outgoing, coding_error
-from murmura.swarm.pipeline.transfer.shapes import microbatches_of
+from murmura.swarm.runtime.hosting.memory import is_device_full
 
 Whole = TypeVar("Whole")
 Result = TypeVar("Result")

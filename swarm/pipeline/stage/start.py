@@ -9,8 +9,8 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import stage_specs
-from murmura.swarm.state.checkpoint import Checkpoint
-from murmura.swarm.state.initial import check_whole
+from murmura.swarm.runtime.state.checkpoint import Checkpoint
+from murmura.swarm.runtime.state.initial import check_whole
 
 
 def check_start(run: RunSpec, checkpoints: Collection[Checkpoint]) -> None:

@@ -50,11 +50,6 @@ from murmura.protocols.state import (
     StateFetch,
     StepCommitted,
 )
-from murmura.swarm.averaging.butterfly import clip_scale
-from murmura.swarm.calls import Caller
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.pipeline.stage.gradient import ReducedGradient
 from murmura.swarm.pipeline.stage.hooks import PeerHooks
 from murmura.swarm.pipeline.stage.host import StageHost
@@ -63,9 +58,14 @@ from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name, stage
 from murmura.swarm.pipeline.stage.pinned import PinnedParameters
 from murmura.swarm.pipeline.transfer.direct import room_for_transfers
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
-from murmura.swarm.state.part import Part
-from murmura.swarm.state.transfer import Fetch, FetchedState, FetchError, Snapshots
-from murmura.swarm.tensors.wire import spec_of
+from murmura.swarm.runtime.averaging.butterfly import clip_scale
+from murmura.swarm.runtime.calls import Caller
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
+from murmura.swarm.runtime.state.part import Part
+from murmura.swarm.runtime.state.transfer import Fetch, FetchedState, FetchError, Snapshots
+from murmura.swarm.runtime.tensors.wire import spec_of
 
 log = logging.getLogger(__name__)
 

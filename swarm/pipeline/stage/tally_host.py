@@ -11,8 +11,8 @@ from murmura.protocols.pipeline.grants import Grant, Verifier
 from murmura.protocols.pipeline.steps.tally import Attempt, Tally
 from murmura.protocols.pipeline.steps.tally import Refusal as TallyRefusal
 from murmura.protocols.pipeline.view import MICROBATCHES_MAX, pack_ids, unpack_ids
-from murmura.swarm.calls import Answer, Refusal
 from murmura.swarm.pipeline.transfer.rpcs import CLAIM, SETTLE
+from murmura.swarm.runtime.calls import Answer, Refusal
 
 
 class TallyHost:

@@ -19,8 +19,8 @@ from typing import Final, TypeAlias
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.audits.messages import SLOTS, Slot
 from murmura.protocols.pipeline.calls import WorkCall
-from murmura.swarm.calls import WireTensor
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
+from murmura.swarm.runtime.calls import WireTensor
 
 log = logging.getLogger(__name__)
 

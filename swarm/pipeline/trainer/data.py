@@ -7,12 +7,12 @@ from typing import TypeVar
 
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec, TextSpec
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.legacy.sampler import Dataset
-from murmura.swarm.data.sequences import Batching, RunText, Sampler
-from murmura.swarm.kinds.models.registry import model_kind
-from murmura.swarm.kinds.opening import open_text
-from murmura.swarm.objectives.registry import objective_kind
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.legacy.sampler import Dataset
+from murmura.swarm.inputs.data.sequences import Batching, RunText, Sampler
+from murmura.swarm.inputs.kinds.models.registry import model_kind
+from murmura.swarm.inputs.kinds.opening import open_text
+from murmura.swarm.training.objectives.registry import objective_kind
 
 DatasetT = TypeVar("DatasetT", bound=Dataset)
 

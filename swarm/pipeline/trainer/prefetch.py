@@ -8,7 +8,7 @@ import trio
 
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.data.source import DataSource
+from murmura.swarm.inputs.data.source import DataSource
 
 _AHEAD_TOKENS: Final = 1 << 20
 _AHEAD_STEPS: Final = 3

@@ -48,7 +48,15 @@ from murmura.protocols.pipeline.steps.tally import Attempt, Settled
 from murmura.protocols.pipeline.view import pack_ids, unpack_ids
 from murmura.protocols.replies import ErrorCode, Hello
 from murmura.protocols.run import RunSpec
-from murmura.swarm.calls import (
+from murmura.swarm.inputs.data.sequences import Sampler, TokenBatch
+from murmura.swarm.pipeline.checks.spot_check import Answered, SpotChecker
+from murmura.swarm.pipeline.trainer.prefetch import Prefetch
+from murmura.swarm.pipeline.transfer.direct import EncodedTensor
+from murmura.swarm.pipeline.transfer.progress import while_progressing
+from murmura.swarm.pipeline.transfer.push_support import PushSupport
+from murmura.swarm.pipeline.transfer.rpcs import CLAIM, SETTLE, WORK
+from murmura.swarm.pipeline.transfer.shapes import as_sent, input_spec, output_spec
+from murmura.swarm.runtime.calls import (
     Answer,
     Caller,
     CallError,
@@ -59,16 +67,8 @@ from murmura.swarm.calls import (
     StreamClosedError,
     WireTensor,
 )
-from murmura.swarm.calls.deadline import ProgressDeadline
-from murmura.swarm.calls.rpc import ReplyT, Response, Rpc
-from murmura.swarm.data.sequences import Sampler, TokenBatch
-from murmura.swarm.pipeline.checks.spot_check import Answered, SpotChecker
-from murmura.swarm.pipeline.trainer.prefetch import Prefetch
-from murmura.swarm.pipeline.transfer.direct import EncodedTensor
-from murmura.swarm.pipeline.transfer.progress import while_progressing
-from murmura.swarm.pipeline.transfer.push_support import PushSupport
-from murmura.swarm.pipeline.transfer.rpcs import CLAIM, SETTLE, WORK
-from murmura.swarm.pipeline.transfer.shapes import as_sent, input_spec, output_spec
+from murmura.swarm.runtime.calls.deadline import ProgressDeadline
+from murmura.swarm.runtime.calls.rpc import ReplyT, Response, Rpc
 
 log = logging.getLogger(__name__)
 

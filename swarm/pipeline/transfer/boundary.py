@@ -14,15 +14,20 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.boundary import BLOCK
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.averaging.codecs import CODECS, Codec, Int8
-from murmura.swarm.calls import WireTensor
-from murmura.swarm.data.sequences import IGNORED
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.memory import is_device_full
+from murmura.swarm.inputs.data.sequences import IGNORED
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
 from murmura.swarm.pipeline.transfer.shapes import as_sent
-from murmura.swarm.tensors import four_bits
-from murmura.swarm.tensors.wire import check_finite_untrusted, from_wire, tensor_untrusted, to_wire
+from murmura.swarm.runtime.averaging.codecs import CODECS, Codec, Int8
+from murmura.swarm.runtime.calls import WireTensor
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.memory import is_device_full
+from murmura.swarm.runtime.tensors import four_bits
+from murmura.swarm.runtime.tensors.wire import (
+    check_finite_untrusted,
+    from_wire,
+    tensor_untrusted,
+    to_wire,
+)
 
 _CODECS: Final[dict[str, Codec]] = {"bfloat16": CODECS["bfloat16"], "int8": Int8(BLOCK)}
 

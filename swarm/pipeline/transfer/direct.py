@@ -27,7 +27,9 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.steps.tally import Attempt
 from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import RunSpec
-from murmura.swarm.calls import (
+from murmura.swarm.pipeline.transfer.lanes import Lanes
+from murmura.swarm.pipeline.transfer.rpcs import FETCH, PUSH
+from murmura.swarm.runtime.calls import (
     CALL_FAILURES,
     Answer,
     Caller,
@@ -36,8 +38,6 @@ from murmura.swarm.calls import (
     Refusal,
     WireTensor,
 )
-from murmura.swarm.pipeline.transfer.lanes import Lanes
-from murmura.swarm.pipeline.transfer.rpcs import FETCH, PUSH
 
 log = logging.getLogger(__name__)
 

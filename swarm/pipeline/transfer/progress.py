@@ -16,10 +16,10 @@ from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.events import Progressed
 from murmura.protocols.pipeline.progress import RATE_MIN, ProgressQuery, ProgressReport
 from murmura.protocols.pipeline.view import mask_of, pack_ids
-from murmura.swarm.calls import CALL_FAILURES, Caller, CallTimeoutError, Incoming, Refusal
-from murmura.swarm.calls.deadline import ProgressDeadline
-from murmura.swarm.calls.rpc import ReplyT
 from murmura.swarm.pipeline.transfer.rpcs import PROGRESS
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, CallTimeoutError, Incoming, Refusal
+from murmura.swarm.runtime.calls.deadline import ProgressDeadline
+from murmura.swarm.runtime.calls.rpc import ReplyT
 
 _CHANCES: Final = 4
 """Reports or queries within one deadline."""

@@ -13,8 +13,8 @@ from typing import Final
 import trio
 
 from murmura.protocols.ids import PeerID
-from murmura.swarm.calls import CALL_FAILURES, Caller
 from murmura.swarm.pipeline.transfer.rpcs import PUSH_PROBE
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller
 
 _AGAIN_S: Final = 30.0
 """The shortest time between two probes of one member."""

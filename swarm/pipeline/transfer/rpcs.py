@@ -36,7 +36,7 @@ from murmura.protocols.pipeline.recovery.restart_messages import (
     encode_restart,
 )
 from murmura.protocols.schema import encode_for_peers
-from murmura.swarm.calls.rpc import Rpc
+from murmura.swarm.runtime.calls.rpc import Rpc
 
 RESTART_SERVICE: Final = "restart"
 

@@ -11,7 +11,7 @@ from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.boundary import encoded_specs
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.models.cut import Cut, cut_for
+from murmura.swarm.inputs.models.cut import Cut, cut_for
 
 
 def stage_cut(run: RunSpec, stage: int) -> Cut:
@@ -57,7 +57,7 @@ def target_spec(run: RunSpec, microbatches: int, length: int = 0) -> TensorSpec:
 
 def has_length(run: RunSpec, length: int) -> bool:
     """Tell whether a call may state this length."""
-    from murmura.swarm.objectives.registry import objective_kind  # loads numpy
+    from murmura.swarm.training.objectives.registry import objective_kind  # loads numpy
 
     if (pipeline := pipeline_of(run)).packed_samples:
         return (length or pipeline.model.context) in pipeline.packed_lengths

@@ -18,10 +18,10 @@ from murmura.protocols.moe.layer_calls import LAYER_LIMITS, LAYER_SERVICE
 from murmura.protocols.moe.settings import grids_of
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.run import RunSpec
-from murmura.swarm.calls import Answer, Incoming
-from murmura.swarm.calls.endpoints import Endpoint
-from murmura.swarm.learner.task import open_task
-from murmura.swarm.resources import Resources
+from murmura.swarm.runtime.calls import Answer, Incoming
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.training.learner.task import open_task
 from testkit.moe.huggingface.runs import published_run
 from testkit.moe.nodes import PATIENT, SGD, Node, nodes, until_known
 from testkit.patience import PATIENCE_S

@@ -14,7 +14,7 @@ import trio
 from murmura.node.machine.host.config import load
 from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.protocols.ids import RunID
-from murmura.swarm.state.part import Part
+from murmura.swarm.runtime.state.part import Part
 from testkit.patience import PATIENCE_S
 
 RUN = RunID(bytes(32))

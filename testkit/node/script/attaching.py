@@ -14,7 +14,7 @@ from murmura.node.commands.script.attach import Attachment, attach
 from murmura.node.commands.script.join import Swarm
 from murmura.node.commands.script.optimizer import Strategy, attached_run
 from murmura.protocols.run import RunSpec
-from murmura.swarm.script.identity import attached_spec, trained_and_frozen
+from murmura.swarm.training.script.identity import attached_spec, trained_and_frozen
 from testkit.node.script.scripts import play
 
 STEPS = 24

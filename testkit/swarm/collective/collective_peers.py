@@ -18,19 +18,19 @@ from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, TrainingSpec
-from murmura.swarm.averaging.all_reduce import Averaged, Averager, RoundAbortedError
-from murmura.swarm.calls import Guard, Rates
-from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.collective.assembly import open_peer, parts_around
 from murmura.swarm.collective.hooks import CollectiveHooks
 from murmura.swarm.collective.peer import CollectivePeer
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.model import TrainedBatch
-from murmura.swarm.learner.task import Evaluation, open_task
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
-from murmura.swarm.resources import open_resources
+from murmura.swarm.runtime.averaging.all_reduce import Averaged, Averager, RoundAbortedError
+from murmura.swarm.runtime.calls import Guard, Rates
+from murmura.swarm.runtime.calls.endpoints import Endpoints
+from murmura.swarm.runtime.resources import open_resources
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.model import TrainedBatch
+from murmura.swarm.training.learner.task import Evaluation, open_task
 from testkit import virtual_time
 from testkit.fakes.host import MemoryNetwork
 from testkit.fakes.signer import SeededSigner

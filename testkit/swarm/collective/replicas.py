@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.learner.learner import Learner
+from murmura.swarm.training.learner.learner import Learner
 from testkit.swarm.collective.collective_peers import RUN, TASK
 
 SPEC = RUN.settings(CollectiveSpec)

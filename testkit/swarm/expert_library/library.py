@@ -7,12 +7,12 @@ import torch
 import torch.nn.functional as F
 
 from murmura.protocols.run.model import LoraSpec
-from murmura.swarm.expert_library.expert import BASE, Expert, Key
-from murmura.swarm.expert_library.features import features_of
-from murmura.swarm.expert_library.library import Library
-from murmura.swarm.huggingface.adapters import add_adapters
-from murmura.swarm.huggingface.network import CausalLm
-from murmura.swarm.huggingface.text_model import open_folder
+from murmura.swarm.inputs.huggingface.adapters import add_adapters
+from murmura.swarm.inputs.huggingface.network import CausalLm
+from murmura.swarm.inputs.huggingface.text_model import open_folder
+from murmura.swarm.results.expert_library.expert import BASE, Expert, Key
+from murmura.swarm.results.expert_library.features import features_of
+from murmura.swarm.results.expert_library.library import Library
 from testkit.swarm.huggingface.families import write_family
 
 LORA = LoraSpec(rank=8, alpha=16.0, targets=("v_proj", "o_proj", "up_proj", "down_proj"))

@@ -2,7 +2,7 @@
 
 import torch
 
-from murmura.swarm.kinds.models.registry import build_stage
+from murmura.swarm.inputs.kinds.models.registry import build_stage
 from testkit.swarm.huggingface.folders import transformers
 
 TOKENS = torch.arange(5, 25)[None]

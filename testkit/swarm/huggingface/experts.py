@@ -5,9 +5,9 @@ from typing import Any
 import torch
 
 from murmura.protocols.run.model import LoraSpec
-from murmura.swarm.huggingface import frozen
-from murmura.swarm.huggingface.adapters import add_adapters, linear_layers
-from murmura.swarm.huggingface.causal_lm import bare
+from murmura.swarm.inputs.huggingface import frozen
+from murmura.swarm.inputs.huggingface.adapters import add_adapters, linear_layers
+from murmura.swarm.inputs.huggingface.causal_lm import bare
 from testkit.swarm.huggingface.folders import transformers
 from testkit.swarm.huggingface.matrix import TEXT
 

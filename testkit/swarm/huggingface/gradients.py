@@ -3,9 +3,9 @@
 import torch
 from torch.nn.utils.rnn import pad_sequence
 
-from murmura.swarm.learner.batch import tensors_of
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.trainer.data import load_dataset
+from murmura.swarm.training.learner.batch import tensors_of
 from testkit.swarm.data.corpus.runs import write_rows
 
 QUESTION = "When do you open?"

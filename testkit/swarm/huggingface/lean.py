@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import torch
 
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.swarm.data.corpus.runs import new, write_rows
 from testkit.swarm.export.gguf.exports import write_mixture
 from testkit.swarm.huggingface.folders import LETTER

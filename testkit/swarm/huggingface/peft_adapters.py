@@ -6,7 +6,7 @@ from pathlib import Path
 
 import torch
 
-from murmura.swarm.models.initial import fill_uniform
+from murmura.swarm.inputs.models.initial import fill_uniform
 
 
 @torch.no_grad()

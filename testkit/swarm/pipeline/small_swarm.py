@@ -23,8 +23,6 @@ from murmura.protocols.pipeline.messages import Message, decode_message_untruste
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import Record, unpack_ids
 from murmura.protocols.run import DeadlineSpec, RunSpec
-from murmura.swarm.calls import Answer, Guard, Incoming, Rates
-from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from murmura.swarm.pipeline.services import (
@@ -35,8 +33,10 @@ from murmura.swarm.pipeline.services import (
     wire_of,
 )
 from murmura.swarm.pipeline.stage.hooks import PeerHooks
-from murmura.swarm.resources import Resources, open_resources
-from murmura.swarm.state.initial import InitialState
+from murmura.swarm.runtime.calls import Answer, Guard, Incoming, Rates
+from murmura.swarm.runtime.calls.endpoints import Endpoints
+from murmura.swarm.runtime.resources import Resources, open_resources
+from murmura.swarm.runtime.state.initial import InitialState
 from testkit.fakes.host import MemoryHost, MemoryNetwork
 from testkit.fakes.signer import SeededSigner
 from testkit.patience import PATIENCE_S

@@ -6,11 +6,11 @@ import torch
 
 from murmura.protocols.run import AdamWSpec
 from murmura.protocols.staged_inference.calls import TOP_LOGITS, FeedCall, Shapes, Weights
-from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.kinds.models.registry import build_stage
-from murmura.swarm.staged_inference.client import Prediction
-from murmura.swarm.staged_inference.decoder import Decoder, NextToken
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.inputs.kinds.models.registry import build_stage
+from murmura.swarm.results.staged_inference.client import Prediction
+from murmura.swarm.results.staged_inference.decoder import Decoder, NextToken
+from murmura.swarm.runtime.hosting.module import HostedModule
+from murmura.swarm.runtime.tensors.wire import to_wire
 
 TOKENS = torch.randint(256, (1, 24), generator=torch.Generator().manual_seed(0), dtype=torch.int32)
 SPANS = (0, 5), (5, 6), (6, 18), (18, 19), (19, 24)

@@ -1,6 +1,6 @@
 """Tiny runs that never finish, on text that every Python installation has."""
 
-from murmura.swarm.data.legacy.text import read_text
+from murmura.swarm.inputs.data.legacy.text import read_text
 from tests.deploy.live.tools import CACHE
 
 STDLIB = CACHE / "base" / "usr" / "lib" / "python3.11"

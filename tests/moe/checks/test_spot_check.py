@@ -16,7 +16,7 @@ from murmura.moe.calls import withholding
 from murmura.moe.checks.recompute import is_far
 from murmura.protocols.moe import dispatch
 from murmura.protocols.moe.generation import next_generation
-from murmura.swarm.calls import Refusal
+from murmura.swarm.runtime.calls import Refusal
 from testkit import virtual_time
 from testkit.attacks.experts import BFLOAT16, FAULTS, Fault, accuse_falsely, inject
 from testkit.moe.keepers import SPEC, UIDS, WIDTH, Keeping, keepers, spread, train, until

@@ -9,7 +9,7 @@ from murmura.moe.huggingface.model import GatedExpert
 from murmura.moe.huggingface.rows import Rows
 from murmura.protocols.moe.layer_calls import SKIPPED
 from murmura.protocols.run import AdamWSpec
-from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.runtime.hosting.module import HostedModule
 
 
 def new_expert():

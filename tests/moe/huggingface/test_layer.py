@@ -23,12 +23,12 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.moe.checks.standing import Verdict
 from murmura.protocols.moe.layer_calls import BackwardPass, LayerCall, Microbatch
 from murmura.protocols.moe.settings import MoeSpec
-from murmura.swarm.averaging.codecs import CODECS
-from murmura.swarm.calls import Answer, Refusal
-from murmura.swarm.hosting.errors import StepInterruptedError
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.averaging.codecs import CODECS
+from murmura.swarm.runtime.calls import Answer, Refusal
+from murmura.swarm.runtime.hosting.errors import StepInterruptedError
+from murmura.swarm.runtime.tensors.wire import to_wire
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.attacks.experts import BFLOAT16, FAULTS, inject
 from testkit.moe.huggingface.team import error_of, plain_run, play
 from testkit.moe.nodes import PATIENT, in_thread

@@ -8,8 +8,8 @@ import trio
 from safetensors.torch import load_file
 
 from murmura.moe.mode import MoeMode
-from murmura.swarm.huggingface.causal_lm import CausalLm
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.inputs.huggingface.causal_lm import CausalLm
+from murmura.swarm.training.learner.task import open_task
 from testkit.contract.runs import command
 from testkit.moe.huggingface.runs import new_run, published_run
 from testkit.node.collective_runs import finished, play, train, until

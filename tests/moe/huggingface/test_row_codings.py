@@ -11,9 +11,9 @@ from murmura.protocols.moe.checks.standing import Verdict
 from murmura.protocols.moe.layer_calls import LayerCall, LayerReply
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import AdamWSpec
-from murmura.swarm.calls.rpc import Response
-from murmura.swarm.hosting.module import HostedModule
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.calls.rpc import Response
+from murmura.swarm.runtime.hosting.module import HostedModule
+from murmura.swarm.runtime.tensors.wire import to_wire
 
 WIDTH = 64
 CODEC = RowCodec(MoeSpec(k=1, activations="int4"), WIDTH)

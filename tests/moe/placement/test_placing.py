@@ -22,7 +22,7 @@ from murmura.protocols.moe.messages import (
     signed_bytes,
 )
 from murmura.protocols.moe.uid import ExpertUID, Grid
-from murmura.swarm.calls import CallError
+from murmura.swarm.runtime.calls import CallError
 from testkit import virtual_time
 from testkit.moe.keepers import SPEC, UIDS, Keeping, ask, keepers, spread, train, until
 from testkit.moe.nodes import RUN, until_known

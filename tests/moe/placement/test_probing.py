@@ -19,8 +19,8 @@ from murmura.protocols.moe.messages import (
     decode_message_untrusted,
     encode_message,
 )
-from murmura.swarm.calls import Answer, Incoming, Refusal
-from murmura.swarm.calls.endpoints import Endpoint
+from murmura.swarm.runtime.calls import Answer, Incoming, Refusal
+from murmura.swarm.runtime.calls.endpoints import Endpoint
 from testkit import virtual_time
 from testkit.moe.keepers import Keeping, keepers, until
 

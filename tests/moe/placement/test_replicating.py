@@ -14,8 +14,8 @@ from murmura.moe.placement import replicating as replicating_module
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.moe.messages import EXPERT_SERVICE, Average, ReplicaWanted, encode_message
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.swarm.calls import CallError, Refusal
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.calls import CallError, Refusal
+from murmura.swarm.runtime.tensors.wire import to_wire
 from testkit import virtual_time
 from testkit.moe.keepers import SPEC, UIDS, WIDTH, Keeping, keepers, spread, train, until
 from testkit.moe.nodes import in_thread

@@ -16,7 +16,7 @@ from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.moe.settings import grids_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.optimizer import AdamWSpec, MuonSpec, OptimizerSpec, SgdSpec
-from murmura.swarm.hosting.module import HostedModule
+from murmura.swarm.runtime.hosting.module import HostedModule
 from testkit.moe.huggingface.runs import published_run
 from testkit.moe.keepers import MODEL, SPEC, SPEC_OF_RUN, UIDS
 

@@ -17,7 +17,7 @@ from murmura.protocols.moe import returning
 from murmura.protocols.moe.generation import changes
 from murmura.protocols.moe.store import Store
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.swarm.state.checkpoint import FOLDER
+from murmura.swarm.runtime.state.checkpoint import FOLDER
 from testkit import virtual_time
 from testkit.moe.keepers import UIDS, Keeping, keepers, spread, train, until
 from testkit.world.disk import Disks

@@ -7,7 +7,7 @@ import trio
 
 from murmura.moe.storage.losses import Losses
 from murmura.node.stored.checkpoints.service import Checkpoints
-from murmura.swarm.state.abandoned import abandoned_checkpoints, scan_abandoned
+from murmura.swarm.runtime.state.abandoned import abandoned_checkpoints, scan_abandoned
 from testkit.moe.keepers import CONFIG, UIDS
 from testkit.node.run.checkpointing import COMPUTE, RUN, part, unwritable
 

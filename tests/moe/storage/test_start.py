@@ -11,10 +11,10 @@ import torch
 from murmura.moe.planning.info import TRUNK, checkpoint_parts
 from murmura.moe.storage.start import check_start, part_specs
 from murmura.protocols.run import RunSpec
-from murmura.swarm.state.checkpoint import Checkpoint
-from murmura.swarm.state.checkpoint_tensors import write_checkpoint
-from murmura.swarm.state.initial import StartMisfitError
-from murmura.swarm.state.part import PartFacts
+from murmura.swarm.runtime.state.checkpoint import Checkpoint
+from murmura.swarm.runtime.state.checkpoint_tensors import write_checkpoint
+from murmura.swarm.runtime.state.initial import StartMisfitError
+from murmura.swarm.runtime.state.part import PartFacts
 from testkit.moe.keepers import SPEC, SPEC_OF_RUN
 
 DTYPES = {"float32": torch.float32, "int64": torch.int64}

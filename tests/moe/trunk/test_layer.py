@@ -12,8 +12,8 @@ from murmura.moe.trunk.gate import expert_scores
 from murmura.moe.trunk.layer import BEAM_MIN, RemoteMixtureOfExperts
 from murmura.protocols.moe.messages import Output, encode_message
 from murmura.protocols.moe.uid import ExpertUID, Grid
-from murmura.swarm.calls import Answer, Incoming
-from murmura.swarm.tensors.wire import from_wire, to_wire
+from murmura.swarm.runtime.calls import Answer, Incoming
+from murmura.swarm.runtime.tensors.wire import from_wire, to_wire
 from testkit import virtual_time
 from testkit.moe.nodes import GRID, WIDTH, expert_of, in_thread, local_mixture, nodes, until_known
 from testkit.patience import PATIENCE_S

@@ -10,8 +10,8 @@ from click.testing import CliRunner
 from murmura.node.commands.cli.commands import amend, new, owner, run
 from murmura.node.daemon.assembly import daemon
 from murmura.node.stored.run.last_run import RESTARTED, keep_last_run
-from murmura.swarm.state.checkpoint_tensors import write_checkpoint
-from murmura.swarm.state.part import PartFacts
+from murmura.swarm.runtime.state.checkpoint_tensors import write_checkpoint
+from murmura.swarm.runtime.state.part import PartFacts
 
 
 @pytest.fixture

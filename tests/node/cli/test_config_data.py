@@ -11,8 +11,8 @@ from click.testing import CliRunner
 from murmura.node.commands.cli.commands.config import command
 from murmura.protocols.run import DocumentsSpec, TextSpec, run_from_plain
 from murmura.protocols.schema import decode
-from murmura.swarm.data.legacy.text import read_run_text, read_text
-from murmura.swarm.kinds.opening import open_text
+from murmura.swarm.inputs.data.legacy.text import read_run_text, read_text
+from murmura.swarm.inputs.kinds.opening import open_text
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 
 

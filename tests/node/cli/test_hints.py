@@ -14,7 +14,7 @@ import pytest
 from murmura.node import exit_codes
 from murmura.node.commands.cli.entry import run
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.kinds.opening import open_text
+from murmura.swarm.inputs.kinds.opening import open_text
 from tests.node.cli.flags import COMMANDS, unknown_flags
 
 ROOT = Path(__file__).parents[3]
@@ -70,10 +70,10 @@ SHOWN_BY = {
     "node/stored/run_file/file_places.py": ["run"],
     "node/stored/forecast/memory.py": ["run", "config check", "doctor"],
     "node/stored/run/membership.py": ["run", "doctor", "bench"],
-    "swarm/data/": ["new", "run", "config data", "config check", "doctor"],
-    "swarm/hosting/device.py": ["run", "bench", "plan"],
-    "swarm/huggingface/loading.py": ["chat", "serve", "eval"],
-    "swarm/huggingface/": ["new", "run", "bench", "plan", "export", "generate"],
+    "swarm/inputs/data/": ["new", "run", "config data", "config check", "doctor"],
+    "swarm/runtime/hosting/device.py": ["run", "bench", "plan"],
+    "swarm/inputs/huggingface/loading.py": ["chat", "serve", "eval"],
+    "swarm/inputs/huggingface/": ["new", "run", "bench", "plan", "export", "generate"],
     "swarm/pipeline/": ["run"],
 }
 """Path prefix -> commands that can show its messages. The daemon's messages count as `run`'s.
@@ -161,7 +161,7 @@ def test_flags_in_help() -> None:
 @pytest.mark.parametrize(
     ("path", "message", "name", "flag"),
     [
-        ("swarm/data/tables.py", "name one with --column", "new", "--column"),
+        ("swarm/inputs/data/tables.py", "name one with --column", "new", "--column"),
         ("node/stored/exports/checkpoints.py", "--also DIR names the folder", "export", "--also"),
         ("node/unlisted.py", "try `murmura new {path} --column NAME`", "new", "--column"),
     ],

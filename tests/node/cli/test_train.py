@@ -21,7 +21,7 @@ from murmura.node.stored.forecast.memory import Memory
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.invite import Invite
 from murmura.protocols.run import run_from_plain
-from murmura.swarm.kinds.models.huggingface import HuggingFaceKind
+from murmura.swarm.inputs.kinds.models.huggingface import HuggingFaceKind
 from testkit.fakes.signer import SeededSigner
 from testkit.node.nodes import RUN_TOML
 from testkit.node.processes import REPOSITORY

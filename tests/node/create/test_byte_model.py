@@ -52,7 +52,7 @@ def test_more_text_and_more_cores_make_a_larger_model(
 
 @pytest.mark.parametrize("size", SIZES)
 def test_the_numbers_of_a_model_are_counted_as_they_are(size: object) -> None:
-    from murmura.swarm.kinds.models.registry import build_stage
+    from murmura.swarm.inputs.kinds.models.registry import build_stage
 
     spec = ByteTransformerSpec(layers=size.layers, width=size.width, heads=size.heads)  # type: ignore[attr-defined]
     counted = sum(parameter.numel() for parameter in build_stage(spec, 1, 0, 0).parameters())

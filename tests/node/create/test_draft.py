@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from murmura.node.commands.cli.commands.new import run_file_for
 from murmura.node.commands.create.draft import Draft
 from murmura.node.errors import ConfigError
-from murmura.swarm.planning.tables import Commented, Suggested
+from murmura.swarm.runtime.planning.tables import Commented, Suggested
 
 TEXT = st.text() | st.text("\"'\\\n\r\t#=[]{}., a\0\x1b\x7f\x85\u2028\u202e\ufeff")
 VALUE = (

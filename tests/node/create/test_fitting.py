@@ -17,7 +17,7 @@ from murmura.node.stored.forecast import memory
 from murmura.node.stored.forecast.memory import Memory, check_fits, fitting_stages
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec
-from murmura.swarm.models.footprint import Activations, Savings, whole
+from murmura.swarm.inputs.models.footprint import Activations, Savings, whole
 from testkit.node.create.findings import findings
 
 GB = 1 << 30

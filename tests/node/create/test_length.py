@@ -16,7 +16,7 @@ from murmura.node.stored.forecast import measuring
 from murmura.node.stored.forecast.hardware import SampleRate
 from murmura.protocols.run import run_from_plain
 from murmura.protocols.schema import SchemaError
-from murmura.swarm.measuring import Measured
+from murmura.swarm.runtime.measuring import Measured
 from testkit.node.create.findings import findings
 from testkit.swarm.data.corpus.runs import new
 

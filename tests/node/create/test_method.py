@@ -10,7 +10,7 @@ from murmura.node.stored.run_file.reading import check_node_options
 from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.timing import best_method, round_bytes
 from murmura.swarm.mode_info import NodeOptions
-from murmura.swarm.planning.estimates import MemberSpeed
+from murmura.swarm.runtime.planning.estimates import MemberSpeed
 from murmura.swarm.whole_model.forecast import trained_numbers
 from testkit.attacks.small_run import small_run, write_text
 from testkit.virtual.runs import new_file, parsed

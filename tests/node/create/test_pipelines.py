@@ -20,7 +20,7 @@ from murmura.node.stored.forecast.plan import plan_for
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.protocols.shown import duration
-from murmura.swarm.models.cut import cost_of, cut_for, layers_for_speed
+from murmura.swarm.inputs.models.cut import cost_of, cut_for, layers_for_speed
 from testkit.node.create.findings import findings
 
 MODEL = HuggingFaceSpec(

@@ -17,10 +17,10 @@ from murmura.node.daemon.files.sharing import shard_exchange
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.protocols.run import run_from_plain
-from murmura.swarm.data.shards.cache import Cache
-from murmura.swarm.data.shards.opening import stored_list
-from murmura.swarm.data.shards.store import Store
-from murmura.swarm.kinds.opening import open_text
+from murmura.swarm.inputs.data.shards.cache import Cache
+from murmura.swarm.inputs.data.shards.opening import stored_list
+from murmura.swarm.inputs.data.shards.store import Store
+from murmura.swarm.inputs.kinds.opening import open_text
 from testkit.fakes.local_hub import COMMIT, NAME
 from testkit.swarm.data.shards.corpora import (
     documents,
@@ -29,7 +29,7 @@ from testkit.swarm.data.shards.corpora import (
     write_shard,
     write_tokenizer,
 )
-from tests.swarm.data.shards.conftest import serve as serve
+from tests.swarm.inputs.data.shards.conftest import serve as serve
 
 
 @pytest.fixture(autouse=True)
@@ -181,7 +181,7 @@ def test_a_sample_survives_a_broken_download_and_is_kept(tmp_path, tokenizer, se
     hub = serve(write_corpus(tmp_path / "c", 1))
     hub.bytes_left = 100
     clock = SimpleNamespace(sleep=recover, monotonic=lambda: 0.0)
-    monkeypatch.setattr("murmura.swarm.hub.client.time", clock)
+    monkeypatch.setattr("murmura.swarm.inputs.hub.client.time", clock)
     with pytest.raises(ConfigError, match="no column 'body'"):
         new_run(NAME, tokenizer, column="body")
     _, run = new_run(NAME, tokenizer)

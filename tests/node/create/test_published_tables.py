@@ -16,16 +16,16 @@ from murmura.node.commands.create.examples import reading_options
 from murmura.node.commands.create.task import with_task
 from murmura.node.errors import ConfigError
 from murmura.protocols.run.data import ColumnsSpec, LocalFiles
-from murmura.swarm.data.corpus.source import run_records
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.examples.prepared import line_of
-from murmura.swarm.data.examples.readers import Reader
-from murmura.swarm.data.examples.reading import read_records
-from murmura.swarm.data.examples.report import DatasetReport
-from murmura.swarm.data.examples.splits import TABLES as TABLE_SUFFIXES
-from murmura.swarm.data.examples.splits import suffix_of
-from murmura.swarm.data.tasks import sample
-from murmura.swarm.data.tasks.kinds import TaskKind
+from murmura.swarm.inputs.data.corpus.source import run_records
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.examples.prepared import line_of
+from murmura.swarm.inputs.data.examples.readers import Reader
+from murmura.swarm.inputs.data.examples.reading import read_records
+from murmura.swarm.inputs.data.examples.report import DatasetReport
+from murmura.swarm.inputs.data.examples.splits import TABLES as TABLE_SUFFIXES
+from murmura.swarm.inputs.data.examples.splits import suffix_of
+from murmura.swarm.inputs.data.tasks import sample
+from murmura.swarm.inputs.data.tasks.kinds import TaskKind
 from testkit.swarm.data.examples.helpers import jsonl, write
 
 WORDS = "the parcel lamp came late, early broken again with a note from our shop today"

@@ -15,8 +15,8 @@ from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.run.own_files import with_own_files
 from murmura.protocols.run.data import ColumnsSpec
 from murmura.protocols.schema import encode_for_peers
-from murmura.swarm.data.examples.reading import read_records
-from murmura.swarm.data.examples.report import DatasetReport
+from murmura.swarm.inputs.data.examples.reading import read_records
+from murmura.swarm.inputs.data.examples.report import DatasetReport
 from testkit.swarm.data.corpus.runs import new, write_rows
 from testkit.swarm.huggingface.folders import make_folder
 

@@ -9,11 +9,11 @@ from murmura.node.commands.cli.entry import run as cli
 from murmura.protocols.run import run_from_plain
 from murmura.protocols.run.data import ColumnsSpec
 from murmura.protocols.schema import SchemaError
-from murmura.swarm.data.corpus.goal import GoalGuess
-from murmura.swarm.data.examples.example import Conversation, Message, Passage, Record
-from murmura.swarm.data.examples.prepared import line_of
-from murmura.swarm.data.tasks.kinds import TaskKind, task_kind
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.inputs.data.corpus.goal import GoalGuess
+from murmura.swarm.inputs.data.examples.example import Conversation, Message, Passage, Record
+from murmura.swarm.inputs.data.examples.prepared import line_of
+from murmura.swarm.inputs.data.tasks.kinds import TaskKind, task_kind
+from murmura.swarm.training.learner.task import open_task
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.huggingface.folders import make_folder, write_letters
 

@@ -12,11 +12,15 @@ import trio
 
 from murmura.node.daemon.files.sharing import shard_exchange
 from murmura.node.daemon.monitoring.disclosure import stop_warning
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.shards import directory
-from murmura.swarm.data.shards.fingerprints import difference, fingerprints, fingerprints_name
-from murmura.swarm.files.fetching import FileFetcher
-from murmura.swarm.hosting.compute import ComputeThread
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.shards import directory
+from murmura.swarm.inputs.data.shards.fingerprints import (
+    difference,
+    fingerprints,
+    fingerprints_name,
+)
+from murmura.swarm.inputs.files.fetching import FileFetcher
+from murmura.swarm.runtime.hosting.compute import ComputeThread
 from testkit.node.collective_runs import play
 from testkit.node.nodes import invite_of
 from testkit.swarm.data.shards.corpora import listed, new_run, write_corpus, write_tokenizer

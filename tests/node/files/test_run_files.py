@@ -8,9 +8,9 @@ import trio
 from murmura.node.daemon.files.duties import Duties
 from murmura.node.daemon.files.run_end import RunEnd
 from murmura.node.daemon.files.run_files import RunFiles
-from murmura.swarm.files.giving import GivenFiles
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.state.checksums import sha256_of
+from murmura.swarm.inputs.files.giving import GivenFiles
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.state.checksums import sha256_of
 from testkit.node.collective_runs import play
 from testkit.node.pretrained_runs import write_run
 from testkit.node.run.checkpointing import eventually

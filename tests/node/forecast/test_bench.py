@@ -11,7 +11,7 @@ import pytest
 from murmura.node.modes import MODES, info_of
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.run import RunSpec
-from murmura.swarm.measuring import Measured, rate
+from murmura.swarm.runtime.measuring import Measured, rate
 from testkit.node.processes import murmura
 from testkit.node.runs import write_right_run
 from testkit.swarm.data.corpus.runs import write_routed_run

@@ -15,8 +15,8 @@ from murmura.node.stored.forecast.memory import check_fits, forecast_lines, fore
 from murmura.node.stored.run_file.reading import options_of, refused_pattern, run_from_plain
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.kinds.models.registry import model_kind
-from murmura.swarm.models.classifier_sizes import SampleShape
+from murmura.swarm.inputs.kinds.models.registry import model_kind
+from murmura.swarm.inputs.models.classifier_sizes import SampleShape
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.whole_model.forecast import AUDIT_VECTORS
 

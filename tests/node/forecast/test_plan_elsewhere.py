@@ -15,8 +15,8 @@ from murmura.node.stored.forecast import bench, measuring
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.collective import host_work
 from murmura.swarm.collective.timing import scaling
-from murmura.swarm.measuring import Measured
-from murmura.swarm.planning.estimates import MemberSpeed
+from murmura.swarm.runtime.measuring import Measured
+from murmura.swarm.runtime.planning.estimates import MemberSpeed
 from testkit.node.forecast.runs import SHARED, SPEED, write_run
 from testkit.patience import PATIENCE_S
 from tests.node.forecast.plans import plan

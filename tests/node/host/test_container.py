@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from murmura.node.machine.host.container import cores_available, memory_limit_bytes
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.runtime.system.calls import usable_cores
 
 CORES = usable_cores()
 

@@ -4,7 +4,7 @@ import pytest
 import trio
 
 from murmura.node.machine.host.heap import trim_above
-from murmura.swarm.system.readings import resident_bytes
+from murmura.swarm.runtime.system.readings import resident_bytes
 
 
 @pytest.mark.trio

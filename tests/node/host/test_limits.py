@@ -17,7 +17,7 @@ from murmura.node.machine.host.limits import (
     raise_descriptor_limit,
     usage,
 )
-from murmura.swarm.system.readings import (
+from murmura.swarm.runtime.system.readings import (
     cores_busy,
     descriptors_open,
     family,

@@ -13,7 +13,7 @@ from murmura.node import exit_codes
 from murmura.node.commands.cli.entry import run as cli
 from murmura.node.errors import ConfigError, PermissionRefusedError
 from murmura.node.machine.host.paths import Paths, default_config_file, make_private_dir
-from murmura.swarm.system.calls import SOCKET_PATH_BYTES_MAX
+from murmura.swarm.runtime.system.calls import SOCKET_PATH_BYTES_MAX
 
 
 def mode_of(path: Path) -> int:

@@ -15,7 +15,7 @@ from murmura.node.http.metrics import metric_units
 from murmura.node.modes import MODES
 from murmura.node.services import ServiceGroup
 from murmura.protocols.status.node import Sections
-from murmura.swarm.units import Unit
+from murmura.swarm.runtime.units import Unit
 from testkit.node.nodes import World, invite_of, open_world
 from testkit.node.runs import sha256_of_text, write_right_run
 from testkit.node.status_types import TypeCheck

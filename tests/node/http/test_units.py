@@ -12,7 +12,7 @@ import pytest
 
 from murmura.node.http.metrics import metric_units
 from murmura.node.modes import MODES
-from murmura.swarm.units import Unit
+from murmura.swarm.runtime.units import Unit
 
 ROOT: Final = Path(__file__).resolve().parents[3]
 PAGE: Final = (ROOT / "node" / "http" / "page" / "page.js").read_text("utf-8")

@@ -27,9 +27,9 @@ from murmura.protocols.ports import StreamClosedError
 from murmura.protocols.replies import Hello
 from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus, public_status_untrusted
 from murmura.protocols.schema import decode, encode
-from murmura.swarm.calls import Caller, CallError
 from murmura.swarm.mode import Progress
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, Journal
+from murmura.swarm.runtime.calls import Caller, CallError
 from testkit.fakes.directory import MemoryDirectory
 from testkit.fakes.signer import SeededSigner
 from testkit.node.nodes import RUN_TOML, World, invite_of, make_startup, open_world

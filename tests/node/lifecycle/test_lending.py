@@ -19,8 +19,8 @@ from murmura.node.machine.lifecycle.state import NodeLifecycle
 from murmura.node.stored.forecast.traffic import expected_traffic
 from murmura.protocols.pausing import Facts, Pausing
 from murmura.protocols.run import run_from_plain
-from murmura.swarm.calls import CALL_FAILURES, Rates
-from murmura.swarm.files.manifests import FILES_SERVICE
+from murmura.swarm.inputs.files.manifests import FILES_SERVICE
+from murmura.swarm.runtime.calls import CALL_FAILURES, Rates
 from testkit import virtual_time
 from testkit.node.nodes import invite_of, open_world
 from testkit.protocols.chains import PLAIN

@@ -12,7 +12,7 @@ import trio.testing
 
 from murmura.node.machine.lifecycle.overtime import Overtime
 from murmura.node.services import ServiceGroup
-from murmura.swarm.hosting.progress import advance
+from murmura.swarm.runtime.hosting.progress import advance
 
 
 @pytest.mark.parametrize(

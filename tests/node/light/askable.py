@@ -15,7 +15,7 @@ from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.replies import ErrorReply, Hello
 from murmura.protocols.run.public import PublicStatus
 from murmura.protocols.schema import encode
-from murmura.swarm.calls import Answer, Incoming
+from murmura.swarm.runtime.calls import Answer, Incoming
 
 RUN = RunID(b"r" * 32)
 RUN_KEY = b"k" * 32

@@ -36,7 +36,7 @@ def test_only_a_free_port_that_is_meant_for_the_node_is_used(environ, asked, inn
 
 def test_an_ssh_shell_finds_the_port_in_the_containers_first_process(tmp_path, monkeypatch):
     monkeypatch.setattr(
-        "murmura.swarm.system.readings._FIRST_PROCESS", file := tmp_path / "environ"
+        "murmura.swarm.runtime.system.readings._FIRST_PROCESS", file := tmp_path / "environ"
     )
 
     def public(**environ):

@@ -21,8 +21,8 @@ from murmura.node.daemon.monitoring.liveness import (
 from murmura.node.daemon.monitoring.status import build_status
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.systemd import Supervisor
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.mode import Progress
+from murmura.swarm.runtime.hosting.compute import ComputeThread
 from testkit.node.nodes import open_world
 
 pytestmark = pytest.mark.trio

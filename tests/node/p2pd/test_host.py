@@ -26,7 +26,7 @@ from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import RunID
 from murmura.protocols.ports import PeerUnreachableError, StreamClosedError
 from murmura.protocols.replies import Hello
-from murmura.swarm.calls import (
+from murmura.swarm.runtime.calls import (
     Answer,
     Caller,
     CallError,

@@ -20,7 +20,7 @@ from murmura.node.machine.p2pd.relay import Relay
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import PeerUnreachableError, Stream, StreamClosedError
 from murmura.protocols.relaying import RelayLimits
-from murmura.swarm.calls import Guard, Rates
+from murmura.swarm.runtime.calls import Guard, Rates
 from testkit.fakes.host import MemoryNetwork
 from testkit.fakes.signer import SeededSigner
 from testkit.patience import PATIENCE_S

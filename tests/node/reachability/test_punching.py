@@ -14,7 +14,7 @@ from murmura.node.machine.reachability.punching import Punching
 from murmura.protocols.ids import PeerID
 from murmura.protocols.punching import PUNCH_SERVICE, PunchRequest
 from murmura.protocols.schema import encode
-from murmura.swarm.calls import CallError
+from murmura.swarm.runtime.calls import CallError
 from testkit.node.nodes import World, invite_of, open_world
 from testkit.patience import PATIENCE_S
 

@@ -16,7 +16,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.reach import REACH_SERVICE, Reach, ReachRequest, Way
 from murmura.protocols.replies import Hello
 from murmura.protocols.schema import encode
-from murmura.swarm.calls import Caller, CallError
+from murmura.swarm.runtime.calls import Caller, CallError
 from testkit.fakes.signer import SeededSigner
 from testkit.node.nodes import invite_of, open_world
 

@@ -18,7 +18,7 @@ from murmura.node.commands.report import random_run
 from murmura.node.commands.report.random_run import fitting_run
 from murmura.node.errors import ConfigError
 from murmura.node.stored.forecast.memory import Memory
-from murmura.swarm.learner.task import TextTask
+from murmura.swarm.training.learner.task import TextTask
 from testkit.node.processes import murmura
 from testkit.node.report.sizes import TINY
 

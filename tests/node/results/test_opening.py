@@ -14,8 +14,8 @@ from murmura.node.errors import NodeError, NotRunningError
 from murmura.node.machine.host.config import load
 from murmura.node.modes import MODES
 from murmura.protocols.run import run_from_plain
-from murmura.swarm.export.result import ResultError
-from murmura.swarm.inference.source import Source
+from murmura.swarm.inputs.inference.source import Source
+from murmura.swarm.results.export.result import ResultError
 from tests.node.serving.scripted import Scripted
 
 RUN = run_from_plain(

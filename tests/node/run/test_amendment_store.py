@@ -12,11 +12,11 @@ from murmura.node.stored.amendments.store import Store
 from murmura.protocols.amendments.amendment import CONTINUE, Recut
 from murmura.protocols.run import run_from_plain
 from murmura.protocols.validation import Validation
-from murmura.swarm.state.best import BestStore
-from murmura.swarm.state.best_files import BestPart, read_history, scan_best
-from murmura.swarm.state.checkpoint import scan
-from murmura.swarm.state.checkpoint_tensors import write_checkpoint
-from murmura.swarm.state.part import PartFacts
+from murmura.swarm.runtime.state.best import BestStore
+from murmura.swarm.runtime.state.best_files import BestPart, read_history, scan_best
+from murmura.swarm.runtime.state.checkpoint import scan
+from murmura.swarm.runtime.state.checkpoint_tensors import write_checkpoint
+from murmura.swarm.runtime.state.part import PartFacts
 from testkit.protocols.chains import EMPTY, PLAIN, RUN, amended, phase
 
 DATA = replace(RUN.data, sha256="b" * 64)

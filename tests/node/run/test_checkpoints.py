@@ -17,10 +17,10 @@ from murmura.node import exit_codes
 from murmura.node.errors import LostError
 from murmura.node.machine.host.config import load
 from murmura.node.stored.checkpoints.service import Checkpoints
-from murmura.swarm.hosting.errors import ClosedError
-from murmura.swarm.state import checkpoint_tensors
-from murmura.swarm.state.abandoned import Abandoned, abandoned_checkpoints, scan_abandoned
-from murmura.swarm.state.part import Part
+from murmura.swarm.runtime.hosting.errors import ClosedError
+from murmura.swarm.runtime.state import checkpoint_tensors
+from murmura.swarm.runtime.state.abandoned import Abandoned, abandoned_checkpoints, scan_abandoned
+from murmura.swarm.runtime.state.part import Part
 from testkit.node.run.checkpointing import (
     COMPUTE,
     RUN,

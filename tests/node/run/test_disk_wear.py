@@ -9,8 +9,8 @@ import trio
 
 from murmura.node.machine.host.config import load
 from murmura.node.stored.checkpoints.service import Checkpoints
-from murmura.swarm.state import checkpoint_tensors
-from murmura.swarm.state.part import Part, PartFacts
+from murmura.swarm.runtime.state import checkpoint_tensors
+from murmura.swarm.runtime.state.part import Part, PartFacts
 from testkit.node.run.checkpointing import COMPUTE, RUN
 from testkit.virtual.swarm import run_virtually
 

@@ -10,7 +10,7 @@ import pytest
 from murmura.node.errors import ConfigError
 from murmura.node.stored.run_file.reading import check_data, run_from_plain
 from murmura.protocols.run import run_from_canonical_bytes_untrusted
-from murmura.swarm.data.legacy.documents import read_documents
+from murmura.swarm.inputs.data.legacy.documents import read_documents
 
 
 def plain_run(mode: str, data: dict[str, Any]) -> dict[str, Any]:

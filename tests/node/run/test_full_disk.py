@@ -24,12 +24,12 @@ from murmura.node.stored.checkpoints.room import Room
 from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.validation import Validation
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.hosting import spool
+from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.pipeline.recovery.journal import Journal
-from murmura.swarm.state.abandoned import abandoned_checkpoints, scan_abandoned
-from murmura.swarm.state.best_files import BestPart, scan_best
-from murmura.swarm.state.files import replacing
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.state.abandoned import abandoned_checkpoints, scan_abandoned
+from murmura.swarm.runtime.state.best_files import BestPart, scan_best
+from murmura.swarm.runtime.state.files import replacing
 from testkit.node.collective_runs import finished, play, train, until
 from testkit.node.nodes import invite_of
 from testkit.node.run.checkpointing import COMPUTE, RUN, disk_is_full, eventually, part

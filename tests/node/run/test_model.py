@@ -17,8 +17,8 @@ from murmura.node.errors import ConfigError
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, MlpSpec
 from murmura.protocols.schema import encode
-from murmura.swarm.export.single_file import write_tensors
-from murmura.swarm.kinds.models.registry import build_stage
+from murmura.swarm.inputs.kinds.models.registry import build_stage
+from murmura.swarm.results.export.single_file import write_tensors
 
 MODEL = ByteTransformerSpec(layers=2, width=16, heads=2, context=16)
 MOE = MoeSpec(grid=(2, 2), k=1, hidden=16)

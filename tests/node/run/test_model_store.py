@@ -3,7 +3,7 @@ import hashlib
 import pytest
 
 from murmura.node.stored.run import model_store
-from murmura.swarm.model_files.folder import PARTIAL_LIST
+from murmura.swarm.inputs.model_files.folder import PARTIAL_LIST
 
 SHA256 = hashlib.sha256(b"list").hexdigest()
 

@@ -18,11 +18,11 @@ from murmura.node.commands.script.join import Swarm
 from murmura.protocols.fingerprint import PAGE_ENTRIES, Page, bounded, differences, digest_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import decode, encode
-from murmura.swarm.calls import Answer, Incoming
-from murmura.swarm.calls.endpoints import HEADER_BYTES
-from murmura.swarm.script.consistency import ConsistencyMonitor
-from murmura.swarm.script.fingerprints import FingerprintExchange
-from murmura.swarm.script.unshared import UnsharedState
+from murmura.swarm.runtime.calls import Answer, Incoming
+from murmura.swarm.runtime.calls.endpoints import HEADER_BYTES
+from murmura.swarm.training.script.consistency import ConsistencyMonitor
+from murmura.swarm.training.script.fingerprints import FingerprintExchange
+from murmura.swarm.training.script.unshared import UnsharedState
 from testkit.node.script.attaching import STEPS, TOGETHER, make_model, run_of, script, train
 from testkit.node.script.scripts import play
 

@@ -13,7 +13,7 @@ from murmura.node.commands.script.attach import attach
 from murmura.node.commands.script.join import Swarm
 from murmura.node.commands.script.progress import ProgressLine
 from murmura.node.errors import NodeError
-from murmura.swarm.script.thread import GroupStatus
+from murmura.swarm.training.script.thread import GroupStatus
 from testkit.node.script.attaching import TOGETHER, alone, make_model, run_of, train
 from testkit.node.script.scripts import play
 

@@ -19,7 +19,7 @@ from murmura.node.commands.script.attachable import Trained, innermost, trained_
 from murmura.node.commands.script.join import Swarm
 from murmura.node.commands.script.optimizer import attached_run
 from murmura.node.errors import ConfigError
-from murmura.swarm.script.identity import difference
+from murmura.swarm.training.script.identity import difference
 from testkit.node.script.scripts import play
 
 STEPS = 12

@@ -20,7 +20,7 @@ from murmura.node.machine.host.identity import Identity
 from murmura.protocols.allowlist import Introduction, new_list
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.swarm.calls import CALL_FAILURES
+from murmura.swarm.runtime.calls import CALL_FAILURES
 from testkit.fakes.signer import SeededSigner
 from testkit.node.nodes import RUN_TOML, World, invite_of
 from testkit.patience import PATIENCE_S

@@ -10,7 +10,7 @@ import trio
 from murmura.node.daemon.handlers.commands import command_table
 from murmura.node.errors import ControlError
 from murmura.node.machine.banning import FILE, Banning
-from murmura.swarm.calls import CALL_FAILURES
+from murmura.swarm.runtime.calls import CALL_FAILURES
 from testkit import virtual_time
 from testkit.fakes.host import MemoryNetwork
 from testkit.fakes.signer import SeededSigner

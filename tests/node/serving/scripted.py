@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import torch
 
 from murmura.node.errors import NodeError
-from murmura.swarm.inference.byte_model import byte_model
+from murmura.swarm.inputs.inference.byte_model import byte_model
 from testkit.patience import PATIENCE_S
 
 ANSWER = "Grüße, friend. Bye"

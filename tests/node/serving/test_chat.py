@@ -9,12 +9,12 @@ from murmura.node.commands.cli.commands.chat import _typed_lines
 from murmura.node.commands.cli.conversation import Conversation
 from murmura.node.errors import ConfigError, NotRunningError
 from murmura.protocols.shown import shown_lines
-from murmura.swarm.data.examples.example import Message
-from murmura.swarm.export.writing import describe, save_model
-from murmura.swarm.huggingface.language_model import renderer_of, template_renderer
-from murmura.swarm.inference.model import ContextError
-from murmura.swarm.inference.sampling import Sampling
-from murmura.swarm.inference.source import Source
+from murmura.swarm.inputs.data.examples.example import Message
+from murmura.swarm.inputs.huggingface.language_model import renderer_of, template_renderer
+from murmura.swarm.inputs.inference.model import ContextError
+from murmura.swarm.inputs.inference.sampling import Sampling
+from murmura.swarm.inputs.inference.source import Source
+from murmura.swarm.results.export.writing import describe, save_model
 from testkit.swarm.data.legacy.runs import turns_of
 from testkit.swarm.export.gguf.exports import tuned
 from testkit.swarm.export.models import load

@@ -6,12 +6,12 @@ import openai
 import pytest
 import torch
 
-from murmura.swarm.huggingface.codec import TokenCodec
-from murmura.swarm.huggingface.language_model import CachedSession
-from murmura.swarm.inference.byte_model import WindowSession, byte_model
-from murmura.swarm.inference.completion import Completion
-from murmura.swarm.inference.sampling import Sampling
-from murmura.swarm.tokenizers.loading import open_tokenizer
+from murmura.swarm.inputs.huggingface.codec import TokenCodec
+from murmura.swarm.inputs.huggingface.language_model import CachedSession
+from murmura.swarm.inputs.inference.byte_model import WindowSession, byte_model
+from murmura.swarm.inputs.inference.completion import Completion
+from murmura.swarm.inputs.inference.sampling import Sampling
+from murmura.swarm.inputs.tokenizers.loading import open_tokenizer
 from testkit.node.serving.server import opened, served
 from testkit.swarm.export.models import load
 from testkit.swarm.huggingface.current import write_current

@@ -7,8 +7,8 @@ import pytest
 
 from murmura.node.commands.cli.entry import run as cli
 from murmura.node.stored.runs import stored_runs
-from murmura.swarm.state.checkpoint import verify
-from murmura.swarm.state.start import checkpoints_for, whole_here, whole_starts
+from murmura.swarm.runtime.state.checkpoint import verify
+from murmura.swarm.runtime.state.start import checkpoints_for, whole_here, whole_starts
 from testkit.node.collective_runs import finished, play, until
 from testkit.node.short_runs import STEPS, TABLES, assert_equals_live, export, finish, start
 

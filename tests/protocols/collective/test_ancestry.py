@@ -9,7 +9,7 @@ from murmura.protocols.collective.ancestry import KEPT_MAX, Ancestry
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.rounds import FIRST_HASH, hash_after
 from murmura.protocols.schema import decode, encode
-from murmura.swarm.calls.endpoints import HEADER_BYTES
+from murmura.swarm.runtime.calls.endpoints import HEADER_BYTES
 from tests.sim.collective.world import peer
 
 ME = member_name(peer(0))

@@ -14,8 +14,8 @@ from unittest import mock
 
 from murmura.node.commands.cli.commands.new import run_file_for
 from murmura.protocols.run import RunSpec, ShardsSpec, run_from_plain
-from murmura.swarm.data.shards.extraction import extract
-from murmura.swarm.state.files import replacing, write_all
+from murmura.swarm.inputs.data.shards.extraction import extract
+from murmura.swarm.runtime.state.files import replacing, write_all
 from testkit.virtual.machine import VirtualThread
 from testkit.world.inputs import write_corpus
 
@@ -47,7 +47,7 @@ def at_small_scale() -> Iterator[None]:
     """Look ahead by much less than a shard, as in a real corpus, and parse each shard only once."""
     with (
         mock.patch("murmura.swarm.collective.workloads.prefetch._MARGIN_TOKENS", 128),
-        mock.patch("murmura.swarm.data.shards.store.extract", _extract_once),
+        mock.patch("murmura.swarm.inputs.data.shards.store.extract", _extract_once),
         mock.patch("murmura.node.daemon.files.shards.ComputeThread", _virtual_thread),
         mock.patch("murmura.node.daemon.files.sharing.ComputeThread", _virtual_thread),
     ):

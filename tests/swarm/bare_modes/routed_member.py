@@ -15,15 +15,15 @@ from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import Hello
 from murmura.protocols.routed.card import Card
-from murmura.swarm.calls import Caller, Guard, Rates
-from murmura.swarm.calls.endpoints import Endpoint, Endpoints
-from murmura.swarm.files.manifests import FILES_SERVICE
-from murmura.swarm.learner.model import TrainedBatch
+from murmura.swarm.inputs.files.manifests import FILES_SERVICE
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
-from murmura.swarm.resources import Resources
 from murmura.swarm.routed.mode import RoutedMode
 from murmura.swarm.routed.store import ExpertStore
+from murmura.swarm.runtime.calls import Caller, Guard, Rates
+from murmura.swarm.runtime.calls.endpoints import Endpoint, Endpoints
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.training.learner.model import TrainedBatch
 from testkit.fakes.signer import SeededSigner
 from testkit.world.inputs import write_faq
 from tests.swarm.bare_modes.routed_run import STEPS

@@ -15,9 +15,9 @@ from murmura.node.stored.run.membership import Membership
 from murmura.protocols.frames import Limits
 from murmura.protocols.ports import PeerUnreachableError
 from murmura.protocols.replies import Hello
-from murmura.swarm.calls import Caller, Rates
-from murmura.swarm.calls.endpoints import Endpoint, Endpoints
-from murmura.swarm.files.manifests import FILES_SERVICE
+from murmura.swarm.inputs.files.manifests import FILES_SERVICE
+from murmura.swarm.runtime.calls import Caller, Rates
+from murmura.swarm.runtime.calls.endpoints import Endpoint, Endpoints
 from testkit.fakes.host import MemoryNetwork
 
 _DIAL_S: Final = 10.0

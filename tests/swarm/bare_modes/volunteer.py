@@ -26,16 +26,16 @@ from murmura.node.stored.run.membership import Membership
 from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.records import Statement
 from murmura.protocols.replies import Hello
-from murmura.swarm.calls import Caller, Guard, Rates
-from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.hosting.speedups import NO_SPEEDUPS
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import Batches, Evaluation, Task
 from murmura.swarm.mode import Progress, RunContext
 from murmura.swarm.mode_info import NodeOptions
-from murmura.swarm.resources import Resources
+from murmura.swarm.runtime.calls import Caller, Guard, Rates
+from murmura.swarm.runtime.calls.endpoints import Endpoints
+from murmura.swarm.runtime.hosting.speedups import NO_SPEEDUPS
+from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import Batches, Evaluation, Task
 from testkit.fakes.directory import MemoryDht, MemoryDirectory
 from testkit.fakes.host import MemoryNetwork
 from testkit.fakes.signer import SeededSigner

@@ -6,7 +6,7 @@ import torch
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
 from testkit.swarm.collective.collective_peers import play
 from testkit.swarm.collective.replicas import born
 from tests.swarm.resident import Allocations, treat_as_large

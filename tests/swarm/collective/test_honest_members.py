@@ -12,10 +12,10 @@ from murmura.protocols.collective import claims
 from murmura.protocols.collective.scores import Scale
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.trust import Trust
-from murmura.swarm.averaging.sketch import Sketcher
 from murmura.swarm.collective.defences.examination import Examination, Track
 from murmura.swarm.collective.defences.screening import Screening
 from murmura.swarm.collective.replica.replica import Replica
+from murmura.swarm.runtime.averaging.sketch import Sketcher
 from testkit.swarm.collective.replicas import born
 from tests.sim.collective.world import peer
 

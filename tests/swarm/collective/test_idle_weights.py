@@ -4,10 +4,10 @@ import pytest
 import torch
 
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.averaging.codecs import CODECS, codec_of_means
 from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.methods.layout import Fragments
-from murmura.swarm.hosting.flat import FlatLayout
+from murmura.swarm.runtime.averaging.codecs import CODECS, codec_of_means
+from murmura.swarm.runtime.hosting.flat import FlatLayout
 from testkit.swarm.example_methods import load_example
 
 for plugin in ("median", "sparseloco", "lgreco"):

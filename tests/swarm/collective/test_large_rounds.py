@@ -9,14 +9,14 @@ import torch
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.scores import SAME_DATA
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.averaging.codecs import CODECS
-from murmura.swarm.averaging.encoded import EncodedVector
-from murmura.swarm.averaging.parts import chunk_spans
 from murmura.swarm.collective.defences.scoring import Scorer
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.errors import NonFiniteError
+from murmura.swarm.runtime.averaging.codecs import CODECS
+from murmura.swarm.runtime.averaging.encoded import EncodedVector
+from murmura.swarm.runtime.averaging.parts import chunk_spans
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
 from testkit.swarm.collective.replicas import born
 from tests.swarm.resident import Allocations, treat_as_large
 

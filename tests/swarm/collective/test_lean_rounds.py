@@ -10,10 +10,10 @@ from murmura.protocols.collective.scores import SAME_DATA
 from murmura.swarm.collective.defences.scoring import Scorer
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.export.stored_model import load_parameters
-from murmura.swarm.hosting import spool
-from murmura.swarm.state.checkpoint_tensors import write_checkpoint
-from murmura.swarm.state.part import PartFacts
+from murmura.swarm.results.export.stored_model import load_parameters
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.state.checkpoint_tensors import write_checkpoint
+from murmura.swarm.runtime.state.part import PartFacts
 from testkit.swarm.huggingface.lean import lean_run, learner_of, momentum_vector
 from tests.swarm.resident import grows_less_than, treat_as_large
 

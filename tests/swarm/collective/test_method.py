@@ -8,8 +8,8 @@ from murmura.swarm.collective.methods.base import OuterMethod
 from murmura.swarm.collective.methods.diloco import Outer
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.hosting.errors import NonFiniteError
-from murmura.swarm.hosting.finite import require_finite
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
+from murmura.swarm.runtime.hosting.finite import require_finite
 from testkit.swarm.collective.replicas import born
 
 

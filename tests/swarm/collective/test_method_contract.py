@@ -10,13 +10,13 @@ import torch
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.state_calls import STATE_SERVICE
-from murmura.swarm.averaging.codecs import CODECS, codec_of_means, decode_untrusted
-from murmura.swarm.calls import WireTensor
 from murmura.swarm.collective import methods
 from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
-from murmura.swarm.data.errors import DataError
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.runtime.averaging.codecs import CODECS, codec_of_means, decode_untrusted
+from murmura.swarm.runtime.calls import WireTensor
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
 from testkit.attacks.defended import EARLIER, assert_one_model, attacked

@@ -15,14 +15,14 @@ from murmura.protocols.collective.plan import member_name
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import SchemaError
 from murmura.protocols.state_calls import STATE_SERVICE
-from murmura.swarm.averaging.exchange import _hash
 from murmura.swarm.collective.assembly import choose_parts
 from murmura.swarm.collective.replica.history import History
-from murmura.swarm.hosting.schedule import exact_cos
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.perturbation import Perturbation
-from murmura.swarm.learner.task import open_task
-from murmura.swarm.tensors.wire import bytes_of, to_wire
+from murmura.swarm.runtime.averaging.exchange import _hash
+from murmura.swarm.runtime.hosting.schedule import exact_cos
+from murmura.swarm.runtime.tensors.wire import bytes_of, to_wire
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.perturbation import Perturbation
+from murmura.swarm.training.learner.task import open_task
 from murmura.swarm.whole_model.measure import measure
 from testkit.attacks.defended import EARLIER, assert_one_model, attacked
 from testkit.attacks.malicious import ATTACKS, Attack, _wrap, noise

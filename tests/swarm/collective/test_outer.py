@@ -10,8 +10,8 @@ import torch
 from murmura.protocols.collective.fragments import cut
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.swarm.collective.methods.diloco import Fragments, Outer
-from murmura.swarm.hosting.errors import NonFiniteError
-from murmura.swarm.hosting.flat import FlatLayout
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
+from murmura.swarm.runtime.hosting.flat import FlatLayout
 
 SHAPES = {"embedding.weight": (5, 3), **{f"layers.{i}.weight": (4, 3) for i in range(3)}, "bias": (2,)}  # fmt: skip
 LAYOUT = FlatLayout(SHAPES)

@@ -8,9 +8,9 @@ import torch
 import trio
 
 from murmura.protocols.collective.replay import PastRound
-from murmura.swarm.averaging.codecs import CODECS
-from murmura.swarm.averaging.exchange import digest_of
 from murmura.swarm.collective.past_rounds import UNHASHED, KeptRound, PastRounds
+from murmura.swarm.runtime.averaging.codecs import CODECS
+from murmura.swarm.runtime.averaging.exchange import digest_of
 
 pytestmark = pytest.mark.trio
 ROUND_BYTES = 2 * (1000 + 4)

@@ -13,10 +13,10 @@ from murmura.protocols.collective.rounds import FIRST_HASH
 from murmura.protocols.replies import Hello
 from murmura.protocols.schema import encode
 from murmura.protocols.state_calls import STATE_SERVICE, StateCall
-from murmura.swarm.calls import Caller, CallError
 from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.peer import COLLECTIVE_SERVICE
 from murmura.swarm.collective.replica.history import History
+from murmura.swarm.runtime.calls import Caller, CallError
 from testkit.fakes.signer import SeededSigner
 from testkit.swarm.collective.collective_peers import RUN, TASK, Scene, play
 

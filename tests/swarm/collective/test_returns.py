@@ -18,7 +18,7 @@ from murmura.protocols.collective.recipe import Cost
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.ids import PeerID
 from murmura.swarm.collective.defences.scoring import Scorer
-from murmura.swarm.state.start import parameters_file
+from murmura.swarm.runtime.state.start import parameters_file
 from tests.swarm.bare_modes.runs import STEPS, setting_of
 from tests.swarm.bare_modes.volunteer import Volunteer, in_world
 

@@ -3,7 +3,7 @@ import torch
 
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.swarm.collective.methods.layout import Fragments
-from murmura.swarm.hosting.flat import FlatLayout
+from murmura.swarm.runtime.hosting.flat import FlatLayout
 from testkit.swarm.example_methods import load_example
 
 BLOCK, KEPT, TopK, SparseLoCo = map(

@@ -5,8 +5,8 @@ import pytest
 from murmura.node.daemon.participation.curves import Curves
 from murmura.protocols.collective.recipe import Cost
 from murmura.swarm.collective.workloads.throughput import Throughput
-from murmura.swarm.learner.throughput import RecentBatches
 from murmura.swarm.mode import Progress
+from murmura.swarm.training.learner.throughput import RecentBatches
 
 
 def test_the_time_left_halves_one_round_after_a_peer_joins():

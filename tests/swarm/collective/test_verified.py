@@ -9,7 +9,7 @@ import torch
 
 from murmura.protocols.ids import PeerID
 from murmura.swarm.collective.assembly import choose_parts
-from murmura.swarm.learner.learner import Learner
+from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.whole_model.forecast import AUDIT_VECTORS
 from testkit.fakes.signer import SeededSigner
 from tests.attacks.swarm import RUN, TASK, Node, Swarm, play

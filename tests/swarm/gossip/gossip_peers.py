@@ -24,16 +24,16 @@ from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import Hello
 from murmura.protocols.run import DigitsSpec, MlpSpec, RunSpec, SgdSpec, TrainingSpec
-from murmura.swarm.calls import Caller, Guard, Rates
-from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GOSSIP_SERVICE, GossipHooks, GossipPeer
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
-from murmura.swarm.resources import open_resources
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.calls import Caller, Guard, Rates
+from murmura.swarm.runtime.calls.endpoints import Endpoints
+from murmura.swarm.runtime.resources import open_resources
+from murmura.swarm.runtime.tensors.wire import to_wire
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit import virtual_time
 from testkit.fakes.host import MemoryNetwork
 from testkit.fakes.signer import SeededSigner

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, TrainingSpec
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.task import open_task
 
 RUN = RunSpec(
     name="tiny",

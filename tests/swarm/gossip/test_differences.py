@@ -18,12 +18,12 @@ from murmura.protocols.gossip.messages import (
     decode_message_untrusted,
     encode_message,
 )
-from murmura.swarm.calls import Answer, CallError, Refusal, Service
 from murmura.swarm.gossip import differences
 from murmura.swarm.gossip.differences import DifferenceCodec, Link, Reference
 from murmura.swarm.gossip.forecast import forecast
 from murmura.swarm.gossip.peer import GOSSIP_SERVICE
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.calls import Answer, CallError, Refusal, Service
+from murmura.swarm.runtime.tensors.wire import to_wire
 from testkit.node.forecast.runs import run_of
 from tests.swarm.gossip import gossip_peers
 

@@ -5,10 +5,10 @@ import trio
 
 from murmura.protocols.gossip.messages import PushAnswer, encode_message
 from murmura.protocols.gossip.settings import GossipSpec
-from murmura.swarm.calls import Answer, Guard, GuardLimits, Service
 from murmura.swarm.gossip import peer, sending
 from murmura.swarm.gossip.arithmetic import average_, moments
 from murmura.swarm.gossip.table import Table
+from murmura.swarm.runtime.calls import Answer, Guard, GuardLimits, Service
 from tests.swarm.gossip import gossip_peers
 from tests.swarm.resident import Allocations
 

@@ -20,10 +20,10 @@ from murmura.protocols.gossip.messages import (
     signed_bytes,
 )
 from murmura.protocols.gossip.settings import GossipSpec
-from murmura.swarm.calls import CallError, StreamClosedError
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GOSSIP_SERVICE
-from murmura.swarm.learner.learner import Learner
+from murmura.swarm.runtime.calls import CallError, StreamClosedError
+from murmura.swarm.training.learner.learner import Learner
 from tests.swarm.gossip.gossip_peers import RUN, TASK, Scene, play
 
 pytestmark = pytest.mark.trio

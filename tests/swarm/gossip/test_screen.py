@@ -13,8 +13,8 @@ from murmura.protocols.gossip.settings import GossipSpec
 from murmura.swarm.gossip.arithmetic import average_, moments
 from murmura.swarm.gossip.models import Models, Received
 from murmura.swarm.gossip.table import Table
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.protocols.gossip.peers import peer
 
 ENGLISH = "dear friend the apples are ripe and geese fly south"

@@ -17,20 +17,20 @@ from torch import Tensor
 
 from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.run import RunSpec, StartSpec, start_digest
-from murmura.swarm.calls import Guard, Rates
-from murmura.swarm.calls.endpoints import Endpoints
 from murmura.swarm.gossip.info import MODEL
 from murmura.swarm.gossip.mode import GossipMode
 from murmura.swarm.gossip.start import check_start
-from murmura.swarm.learner.learner import Learner
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions
-from murmura.swarm.resources import Resources, open_resources
-from murmura.swarm.state.checkpoint import FOLDER, scan
-from murmura.swarm.state.checkpoint_tensors import write_checkpoint
-from murmura.swarm.state.initial import StartMisfitError
-from murmura.swarm.state.part import PartFacts
-from murmura.swarm.state.start import checkpoints_for, whole_starts
+from murmura.swarm.runtime.calls import Guard, Rates
+from murmura.swarm.runtime.calls.endpoints import Endpoints
+from murmura.swarm.runtime.resources import Resources, open_resources
+from murmura.swarm.runtime.state.checkpoint import FOLDER, scan
+from murmura.swarm.runtime.state.checkpoint_tensors import write_checkpoint
+from murmura.swarm.runtime.state.initial import StartMisfitError
+from murmura.swarm.runtime.state.part import PartFacts
+from murmura.swarm.runtime.state.start import checkpoints_for, whole_starts
+from murmura.swarm.training.learner.learner import Learner
 from testkit.fakes.directory import MemoryDht
 from testkit.fakes.host import MemoryNetwork
 from testkit.fakes.keeper import NothingKept

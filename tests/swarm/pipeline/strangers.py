@@ -23,8 +23,8 @@ from murmura.protocols.pipeline.view import pack_ids
 from murmura.protocols.replies import ErrorCode, Hello
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
-from murmura.swarm.calls import Answer, Caller, CallError
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.calls import Answer, Caller, CallError
+from murmura.swarm.runtime.tensors.wire import to_wire
 from testkit.fakes.signer import SeededSigner
 from testkit.swarm.pipeline.small_swarm import SmallSwarm, SwarmNode, open_swarm, small_run
 from testkit.swarm.tiny import tensors_of, tiny_dataset

@@ -16,16 +16,16 @@ import trio
 from murmura.protocols.run import DeadlineSpec, RunSpec
 from murmura.protocols.schema import SchemaError
 from murmura.protocols.state import StateFetch
-from murmura.swarm.export.single_file import read_export
-from murmura.swarm.hosting import spool
-from murmura.swarm.hosting.progress import advance
-from murmura.swarm.models.cut import Cut, layers_for_memory
+from murmura.swarm.inputs.models.cut import Cut, layers_for_memory
 from murmura.swarm.pipeline.export import export_run
 from murmura.swarm.pipeline.planning.sizing import placement_of
 from murmura.swarm.pipeline.reduction import all_reduce as reduction
 from murmura.swarm.pipeline.stage import state as stage_state
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import parameter_specs
+from murmura.swarm.results.export.single_file import read_export
+from murmura.swarm.runtime.hosting import spool
+from murmura.swarm.runtime.hosting.progress import advance
 from testkit import virtual_time
 from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
 

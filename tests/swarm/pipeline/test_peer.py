@@ -30,8 +30,8 @@ from murmura.protocols.pipeline.messages import (
 from murmura.protocols.pipeline.view import Ballot, Member, MemberTally, Record, pack_ids
 from murmura.protocols.schema import encode
 from murmura.protocols.state_calls import StateCall
-from murmura.swarm.calls import CallError
 from murmura.swarm.pipeline.stage.state import StageState
+from murmura.swarm.runtime.calls import CallError
 from testkit import virtual_time
 from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
 from tests.swarm.pipeline.strangers import STRANGER_ID, Stranger, stranger_at

@@ -17,15 +17,20 @@ from murmura.protocols.pipeline.performance import (
     performance_untrusted,
 )
 from murmura.protocols.validation import Validation
-from murmura.swarm.export.single_file import write_tensors
 from murmura.swarm.pipeline.planning.bottleneck import bottleneck_of
 from murmura.swarm.pipeline.planning.recut import best_cut, capacity_of, paying_cut
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import stage_specs
 from murmura.swarm.pipeline.stage.throughput import PassTotals, StepMeter
-from murmura.swarm.state.best import BestStore
-from murmura.swarm.state.portable import adopt_best, best_tensors, portable_state, read_state
-from murmura.swarm.state.tensor_file import TensorReader
+from murmura.swarm.results.export.single_file import write_tensors
+from murmura.swarm.runtime.state.best import BestStore
+from murmura.swarm.runtime.state.portable import (
+    adopt_best,
+    best_tensors,
+    portable_state,
+    read_state,
+)
+from murmura.swarm.runtime.state.tensor_file import TensorReader
 from testkit import virtual_time
 from testkit.fakes.signer import SeededSigner
 from testkit.swarm.pipeline.small_swarm import open_swarm, small_run

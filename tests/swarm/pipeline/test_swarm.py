@@ -15,11 +15,11 @@ import trio
 from murmura.protocols.pipeline.messages import Accept, Accepted, Records, Reduce
 from murmura.protocols.run import AdamWSpec, RunSpec
 from murmura.protocols.state_calls import StateCall
-from murmura.swarm.export.single_file import load_model
-from murmura.swarm.objectives import next_token
 from murmura.swarm.pipeline.export import export_run
 from murmura.swarm.pipeline.reference import parameter_difference
-from murmura.swarm.state.snapshot import Snapshot
+from murmura.swarm.results.export.single_file import load_model
+from murmura.swarm.runtime.state.snapshot import Snapshot
+from murmura.swarm.training.objectives import next_token
 from testkit import virtual_time
 from testkit.swarm.pipeline.small_swarm import (
     Point,

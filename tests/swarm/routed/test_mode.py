@@ -10,11 +10,11 @@ from murmura.node.stored.members import known_members
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.answers import Answers, Score
 from murmura.protocols.evidence import LossChange
-from murmura.swarm.data.corpus.split import keys_digest
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import Evaluation
-from murmura.swarm.objectives import next_token
+from murmura.swarm.inputs.data.corpus.split import keys_digest
 from murmura.swarm.routed import training
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import Evaluation
+from murmura.swarm.training.objectives import next_token
 from murmura.swarm.whole_model.local_training import LocalTraining
 from testkit.node.losses import EXPLODED, inject_loss
 from tests.swarm.bare_modes.routed_member import SETTLE_S, STEP_S, Member

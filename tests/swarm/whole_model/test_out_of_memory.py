@@ -4,7 +4,7 @@ import pytest
 import torch
 import trio
 
-from murmura.swarm.learner.learner import Learner
+from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.whole_model.out_of_memory import memory_problem
 from testkit.node.collective_runs import RUN, play, train, until
 

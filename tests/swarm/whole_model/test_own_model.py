@@ -13,7 +13,7 @@ from murmura.node.machine.host.config import load
 from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.protocols.run.optimizer import MuonSpec
 from murmura.swarm.gossip.start import check_start
-from murmura.swarm.learner.learner import Learner
+from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.whole_model.own_model import OwnModel
 from murmura.swarm.whole_model.own_note import OwnNote
 from testkit.node.run.checkpointing import COMPUTE

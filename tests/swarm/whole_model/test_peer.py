@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock, MagicMock
 import trio
 
 from murmura.protocols.core import Send
-from murmura.swarm.calls import Answer
+from murmura.swarm.runtime.calls import Answer
 from murmura.swarm.whole_model.peer import WholeModelPeer
 
 

@@ -14,8 +14,8 @@ from murmura.node.errors import ConfigError
 from murmura.node.machine.host.limits import cap_library_threads, processor
 from murmura.node.stored.forecast.memory import forecast_lines
 from murmura.protocols.shown import shown
-from murmura.swarm.hosting.threads import load_torch
-from murmura.swarm.system.calls import be_nice
+from murmura.swarm.runtime.hosting.threads import load_torch
+from murmura.swarm.runtime.system.calls import be_nice
 
 if TYPE_CHECKING:
     from murmura.node.machine.host.config import NodeConfig

@@ -63,8 +63,8 @@ def command(
     """
     model = load_source(**which).model
     from murmura.node.commands.cli.conversation import Conversation
-    from murmura.swarm.inference.model import RequestError
-    from murmura.swarm.inference.sampling import Sampling
+    from murmura.swarm.inputs.inference.model import RequestError
+    from murmura.swarm.inputs.inference.sampling import Sampling
 
     try:
         model = model.switched({} if think is None else {"enable_thinking": think})
@@ -108,7 +108,7 @@ def _typed_lines() -> Iterator[str]:
 
 
 def _answer(conversation: Conversation, question: str) -> None:
-    from murmura.swarm.inference.model import RequestError
+    from murmura.swarm.inputs.inference.model import RequestError
 
     step = conversation.step
     try:

@@ -34,10 +34,10 @@ from murmura.protocols.run import StartSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import duration, shown, size_text
 from murmura.protocols.validation import Validation
+from murmura.swarm.inputs.model_files.cache_folder import QUANTIZED, clear_cache
+from murmura.swarm.inputs.model_files.folder import is_gguf
 from murmura.swarm.mode_info import EXPORT_DTYPES, ExportOptions, Merge
-from murmura.swarm.model_files.cache_folder import QUANTIZED, clear_cache
-from murmura.swarm.model_files.folder import is_gguf
-from murmura.swarm.state.checkpoint import (
+from murmura.swarm.runtime.state.checkpoint import (
     FOLDER,
     WHOLE,
     Checkpoint,
@@ -46,8 +46,8 @@ from murmura.swarm.state.checkpoint import (
     scan,
     verify,
 )
-from murmura.swarm.state.inventory import StoredRun
-from murmura.swarm.state.start import whole_starts
+from murmura.swarm.runtime.state.inventory import StoredRun
+from murmura.swarm.runtime.state.start import whole_starts
 
 
 @click.group()

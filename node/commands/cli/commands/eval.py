@@ -36,7 +36,7 @@ from murmura.node.stored.runs import state_dir_of
 from murmura.protocols.run.data import LocalFiles
 from murmura.protocols.schema import SchemaError, decode
 from murmura.protocols.shown import shown
-from murmura.swarm.data.places import beside, names_any
+from murmura.swarm.inputs.data.places import beside, names_any
 
 _ROLES: Final = ("prompt", "answer", "rejected", "system", "messages")
 

@@ -21,7 +21,7 @@ from murmura.node.errors import NodeError
 from murmura.node.stored.status_view.members import members_of, name_of
 from murmura.protocols.shown import counted, shown
 from murmura.protocols.status.moe import ExpertRow, MoeSection
-from murmura.swarm.export.result import HasExperts
+from murmura.swarm.results.export.result import HasExperts
 
 _COLUMNS: Final = ("expert", "host", "epoch", "rows", "steps", "staleness", "age")
 _SILENCE_S: Final = 60.0

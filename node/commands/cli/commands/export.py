@@ -40,7 +40,7 @@ from murmura.node.stored.run.last_run import addressed_run
 from murmura.node.stored.run.snapshot import snapshot_path
 from murmura.node.stored.runs import last_spec
 from murmura.protocols.shown import shown
-from murmura.swarm.export.result import Result
+from murmura.swarm.results.export.result import Result
 
 
 def _arguments(function: F) -> F:

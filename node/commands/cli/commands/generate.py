@@ -29,7 +29,7 @@ def command(*, model: Path, prompt: str, length: int, temperature: float, seed: 
     MODEL is the output of `murmura export` or a `save_pretrained` directory.
     """
     from murmura.node.machine.host.container import cores_available
-    from murmura.swarm.hosting.threads import load_torch
+    from murmura.swarm.runtime.hosting.threads import load_torch
 
     load_torch(
         cores_available()

@@ -23,7 +23,7 @@ from murmura.node.commands.create.choices import DEFAULT_TOKENIZER, Choices
 from murmura.node.commands.create.conflicts import ConflictError
 from murmura.node.commands.create.hub import say_on_stderr
 from murmura.protocols.run.traits import Feature, modes_with
-from murmura.swarm.planning.tables import MEMBERS_MAX
+from murmura.swarm.runtime.planning.tables import MEMBERS_MAX
 
 
 @click.command(cls=GroupedCommand)

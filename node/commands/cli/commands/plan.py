@@ -32,7 +32,7 @@ from murmura.node.stored.forecast.job import job_seconds
 from murmura.node.stored.forecast.stated import StatedMachines
 from murmura.protocols.run.traits import Feature, traits_of
 from murmura.protocols.shown import counted, duration, shown, size_text
-from murmura.swarm.planning.estimates import ASSUMED_UPLOAD_BYTES_S
+from murmura.swarm.runtime.planning.estimates import ASSUMED_UPLOAD_BYTES_S
 
 if TYPE_CHECKING:
     from murmura.protocols.run import RunSpec

@@ -28,7 +28,7 @@ from murmura.node.machine.host.config import (
 from murmura.node.machine.host.logs import flush_all, set_up_terminal
 from murmura.protocols.invite import is_invite
 from murmura.protocols.run import RunSpec
-from murmura.swarm.hosting.threads import disable_spinning
+from murmura.swarm.runtime.hosting.threads import disable_spinning
 
 if TYPE_CHECKING:
     from murmura.node.machine.host.screen import Screen

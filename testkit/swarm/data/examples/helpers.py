@@ -4,9 +4,9 @@ import json
 from pathlib import Path
 
 from murmura.protocols.run.data import ExamplesSpec
-from murmura.swarm.data.examples.example import Passage, Record
-from murmura.swarm.data.examples.reading import read_records
-from murmura.swarm.data.examples.report import DatasetReport
+from murmura.swarm.inputs.data.examples.example import Passage, Record
+from murmura.swarm.inputs.data.examples.reading import read_records
+from murmura.swarm.inputs.data.examples.report import DatasetReport
 
 QA = {"question": "Q", "answer": "A"}
 CARD = """---

@@ -7,12 +7,12 @@ from murmura.node.commands.create.design import model_table, schedule_keys
 from murmura.node.commands.create.draft import Draft
 from murmura.protocols.run import TurnsSpec
 from murmura.protocols.schema import encode
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.legacy.documents import read_documents
-from murmura.swarm.huggingface.opening import describe
-from murmura.swarm.model_files.extra import quietly
-from murmura.swarm.model_files.folder import end_of_text
-from murmura.swarm.model_files.offline import offline
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.legacy.documents import read_documents
+from murmura.swarm.inputs.huggingface.opening import describe
+from murmura.swarm.inputs.model_files.extra import quietly
+from murmura.swarm.inputs.model_files.folder import end_of_text
+from murmura.swarm.inputs.model_files.offline import offline
 
 _SYSTEM, _FIRST, _ANSWER, _NEXT = "murmurasystem", "murmurafirst", "murmuraanswer", "murmuranext"
 _QUESTION: Final = "User: "

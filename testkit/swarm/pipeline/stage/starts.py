@@ -10,12 +10,12 @@ import torch
 
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.run import RunSpec, StartSpec, start_digest
-from murmura.swarm.averaging.butterfly import clip_scale
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import part_name, stage_specs
-from murmura.swarm.state.checkpoint import FOLDER
-from murmura.swarm.state.checkpoint_tensors import write_checkpoint
-from murmura.swarm.state.part import PartFacts
+from murmura.swarm.runtime.averaging.butterfly import clip_scale
+from murmura.swarm.runtime.state.checkpoint import FOLDER
+from murmura.swarm.runtime.state.checkpoint_tensors import write_checkpoint
+from murmura.swarm.runtime.state.part import PartFacts
 from testkit.swarm.tiny import tiny_run
 
 _STEP = 4

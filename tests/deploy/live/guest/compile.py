@@ -4,7 +4,7 @@ import sys
 
 import torch
 
-from murmura.swarm.learner.acceleration import _claim_cache
+from murmura.swarm.training.learner.acceleration import _claim_cache
 
 _claim_cache()
 # Without vector instructions and precompiled headers, the emulated compiler takes minutes less.

@@ -12,8 +12,7 @@ from murmura.node.commands.cli.commands.new import command
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.pipeline.audits.messages import Subject, Trace
-from murmura.swarm.huggingface.meta import meta_parameters
-from murmura.swarm.learner.batch import tensors_of
+from murmura.swarm.inputs.huggingface.meta import meta_parameters
 from murmura.swarm.pipeline.audits.replay import StageReplay
 from murmura.swarm.pipeline.audits.traces import Evidence
 from murmura.swarm.pipeline.audits.verdict import verdict_untrusted
@@ -21,7 +20,8 @@ from murmura.swarm.pipeline.planning import forecast
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.trainer.data import load_dataset
 from murmura.swarm.pipeline.transfer.boundary import Boundary
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.tensors.wire import to_wire
+from murmura.swarm.training.learner.batch import tensors_of
 from testkit.attacks.stages import BFLOAT16, FAULTS, SOUND, injected
 from testkit.protocols.pipeline.copies import ME
 from testkit.swarm.export.gguf.exports import write_mixture

@@ -12,10 +12,10 @@ from murmura.protocols.pipeline.routing import wiring
 from murmura.protocols.pipeline.steps import screening
 from murmura.protocols.pipeline.steps.tally import Attempt
 from murmura.protocols.run import DeadlineSpec
-from murmura.swarm.calls import Answer
 from murmura.swarm.pipeline import peer as peer_module
 from murmura.swarm.pipeline.checks.sketch import Sketcher
 from murmura.swarm.pipeline.stage.model import HostedStage
+from murmura.swarm.runtime.calls import Answer
 from testkit import virtual_time
 from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
 from testkit.swarm.tiny import tiny_dataset

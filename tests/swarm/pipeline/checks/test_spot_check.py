@@ -15,11 +15,11 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.routing.trainer_events import AskStage
 from murmura.protocols.pipeline.steps.tally import Attempt
-from murmura.swarm.calls import CallTimeoutError, WireTensor
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.checks.spot_check import Answered, SpotChecker
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.calls import CallTimeoutError, WireTensor
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.tensors.wire import to_wire
 from testkit import virtual_time
 from testkit.protocols.pipeline.swarm import peer_ids
 from testkit.swarm.pipeline.small_swarm import open_swarm, small_run

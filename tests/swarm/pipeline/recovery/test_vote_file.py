@@ -11,7 +11,7 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.pipeline.recovery.restart_events import Vote
 from murmura.protocols.pipeline.view import Ballot
 from murmura.swarm.pipeline.recovery.vote_file import Kept, read_vote, write_vote
-from murmura.swarm.state.sealed import FileRefusedError
+from murmura.swarm.runtime.state.sealed import FileRefusedError
 from testkit.protocols.pipeline.swarm import peer_ids
 
 RUN = RunID(b"a" * 32)

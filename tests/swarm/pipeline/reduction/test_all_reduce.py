@@ -15,14 +15,14 @@ from murmura.protocols.frames import Limits
 from murmura.protocols.pipeline.events import StartReduce
 from murmura.protocols.pipeline.view import Ballot
 from murmura.protocols.replies import Hello
-from murmura.swarm.averaging.butterfly import reduce_part
-from murmura.swarm.calls import Caller, Service
 from murmura.swarm.pipeline.reduction import all_reduce as reduction
 from murmura.swarm.pipeline.reduction.all_reduce import (
     ReducedGradient,
     Reduction,
     ReductionFailedError,
 )
+from murmura.swarm.runtime.averaging.butterfly import reduce_part
+from murmura.swarm.runtime.calls import Caller, Service
 from testkit.fakes.host import MemoryNetwork
 from testkit.fakes.signer import SeededSigner
 

@@ -15,7 +15,7 @@ from murmura.protocols.pipeline.calls import ClaimCall, SettleCall
 from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.view import pack_ids
 from murmura.protocols.schema import encode
-from murmura.swarm.calls import CallError
+from murmura.swarm.runtime.calls import CallError
 from testkit import virtual_time
 from testkit.fakes.signer import SeededSigner
 from testkit.patience import PATIENCE_S

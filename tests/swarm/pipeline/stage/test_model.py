@@ -7,10 +7,10 @@ from torch import Tensor
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.averaging.butterfly import clip_scale, reduce_part, squared_norm
-from murmura.swarm.hosting.errors import NonFiniteError
 from murmura.swarm.pipeline.reference import parameter_difference, train_reference
 from murmura.swarm.pipeline.stage.model import HostedStage
+from murmura.swarm.runtime.averaging.butterfly import clip_scale, reduce_part, squared_norm
+from murmura.swarm.runtime.hosting.errors import NonFiniteError
 from testkit.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 
 

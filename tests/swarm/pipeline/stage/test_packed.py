@@ -11,15 +11,15 @@ from hypothesis import strategies as st
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run.training import RehearsalSpec
 from murmura.protocols.schema import SchemaError
-from murmura.swarm.data.corpus.packed import packed
-from murmura.swarm.data.corpus.samplers import collate
-from murmura.swarm.data.sequences import SEPARATOR
-from murmura.swarm.huggingface.packed_row import _spans_untrusted
-from murmura.swarm.huggingface.packing import STAGED_TYPES
-from murmura.swarm.learner.batch import tensors_of
+from murmura.swarm.inputs.data.corpus.packed import packed
+from murmura.swarm.inputs.data.corpus.samplers import collate
+from murmura.swarm.inputs.data.sequences import SEPARATOR
+from murmura.swarm.inputs.huggingface.packed_row import _spans_untrusted
+from murmura.swarm.inputs.huggingface.packing import STAGED_TYPES
 from murmura.swarm.pipeline.trainer.data import load_dataset
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.shapes import has_length
+from murmura.swarm.training.learner.batch import tensors_of
 from testkit.swarm.data.corpus.runs import faq, new, pairs, write_rows
 from testkit.swarm.huggingface.folders import make_folder
 from testkit.swarm.staged_steps import step_of, tuned_stages, with_table

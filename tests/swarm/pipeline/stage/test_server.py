@@ -8,10 +8,10 @@ import torch
 import trio
 import trio.testing
 
-from murmura.swarm.hosting.compute import ComputeThread
-from murmura.swarm.hosting.errors import NonFiniteError, StepAheadError, StepPassedError
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.server import StageServer
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.errors import NonFiniteError, StepAheadError, StepPassedError
 from testkit.patience import PATIENCE_S
 from testkit.swarm.tiny import tensors_of, tiny_dataset, tiny_run
 

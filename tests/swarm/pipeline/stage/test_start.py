@@ -17,9 +17,9 @@ from murmura.protocols.run import ByteTransformerSpec, RunSpec, StartSpec, start
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import part_name
 from murmura.swarm.pipeline.stage.start import check_start
-from murmura.swarm.state.checkpoint import FOLDER, Checkpoint, scan
-from murmura.swarm.state.initial import InitialState, StartMisfitError, find_list
-from murmura.swarm.state.start import (
+from murmura.swarm.runtime.state.checkpoint import FOLDER, Checkpoint, scan
+from murmura.swarm.runtime.state.initial import InitialState, StartMisfitError, find_list
+from murmura.swarm.runtime.state.start import (
     StartMissingError,
     checkpoints_for,
     files_of,

@@ -6,8 +6,8 @@ import pytest
 
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.calls import WorkCall
-from murmura.swarm.calls import WireTensor
 from murmura.swarm.pipeline.stage.transcript import Transcript, named_tensors
+from murmura.swarm.runtime.calls import WireTensor
 
 
 def encoded(data):

@@ -11,12 +11,12 @@ import torch
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
-from murmura.swarm.calls import WireTensor
-from murmura.swarm.hosting.compute import ComputeThread
 from murmura.swarm.pipeline.reference import parameter_difference
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.shapes import as_sent, input_spec, output_spec
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.calls import WireTensor
+from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.tensors.wire import to_wire
 from testkit import virtual_time
 from testkit.swarm.pipeline.small_swarm import call_of, open_swarm
 from testkit.swarm.pipeline.transfer.samples import run_with

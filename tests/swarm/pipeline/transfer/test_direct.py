@@ -12,9 +12,9 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.pipeline.calls import DirectCall, PushCall, WorkCall
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import decode, encode
-from murmura.swarm.calls import Refusal
 from murmura.swarm.pipeline.services import wire_of
 from murmura.swarm.pipeline.transfer.direct import DirectTransfer
+from murmura.swarm.runtime.calls import Refusal
 from testkit import virtual_time
 from testkit.swarm.pipeline import small_swarm
 from testkit.swarm.pipeline.small_swarm import SmallSwarm, call_of, open_swarm, small_run

@@ -13,12 +13,12 @@ import trio.testing
 
 from murmura.protocols.pipeline.progress import PROGRESS_SERVICE, ProgressQuery
 from murmura.protocols.replies import Hello
-from murmura.swarm.calls import Answer, Caller, CallTimeoutError, Service
 from murmura.swarm.pipeline.transfer.progress import (
     ProgressService,
     WorkInProgress,
     while_progressing,
 )
+from murmura.swarm.runtime.calls import Answer, Caller, CallTimeoutError, Service
 from testkit.fakes.host import MemoryNetwork
 from testkit.fakes.signer import SeededSigner
 from testkit.swarm.pipeline.transfer.samples import CALL, MEMBER, TRAINER

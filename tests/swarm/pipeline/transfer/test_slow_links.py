@@ -12,11 +12,11 @@ import trio.testing
 
 from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.run import DeadlineSpec
-from murmura.swarm.calls.channel import Channel
 from murmura.swarm.pipeline.peer import ledger_settings
 from murmura.swarm.pipeline.transfer.lanes import Lanes
 from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max
-from murmura.swarm.tensors.wire import to_wire
+from murmura.swarm.runtime.calls.channel import Channel
+from murmura.swarm.runtime.tensors.wire import to_wire
 from testkit import virtual_time
 from testkit.swarm.pipeline.small_swarm import open_swarm, small_run
 from testkit.swarm.pipeline.transfer.samples import CALL, MEMBER, TRAINER

@@ -21,7 +21,7 @@ from murmura.node.commands.demo.baseline import (
 from murmura.node.commands.demo.comparison_process import tell
 from murmura.node.commands.demo.scenarios.collective.plan import PEERS
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.task import open_task
 
 
 def main(run_file: Path, models: list[Path]) -> None:

@@ -10,7 +10,7 @@ import torch
 from murmura.node.commands.demo.baseline import HELD_OUT, exported_module, with_training
 from murmura.node.commands.demo.comparison_process import tell
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.swarm.learner.task import open_task
+from murmura.swarm.training.learner.task import open_task
 
 if __name__ == "__main__":
     _, run_path, *models = sys.argv

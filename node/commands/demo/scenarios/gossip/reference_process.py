@@ -20,7 +20,7 @@ from murmura.node.commands.demo.scenarios.gossip.simulated import Events, Simula
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import RunSpec
-from murmura.swarm.learner.task import ClassificationTask, ShuffledBatches, open_task
+from murmura.swarm.training.learner.task import ClassificationTask, ShuffledBatches, open_task
 
 PLAIN_STEPS: Final = 3.5
 """The plain run's step cap, as a multiple of ours. A missed target counts as the last step."""

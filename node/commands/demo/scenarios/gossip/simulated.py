@@ -57,9 +57,9 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.swarm.gossip.arithmetic import Moments
 from murmura.swarm.gossip.models import Models, Received
-from murmura.swarm.learner.learner import Learner
-from murmura.swarm.learner.task import Task
-from murmura.swarm.models.classifier import peer_seed
+from murmura.swarm.inputs.models.classifier import peer_seed
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import Task
 
 _PUSH_S: Final = (0.01, 0.08)
 """The range from which push durations are sampled, as in the demo on two busy cores."""

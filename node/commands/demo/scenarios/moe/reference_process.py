@@ -28,8 +28,8 @@ from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
-from murmura.swarm.kinds.opening import open_text
-from murmura.swarm.learner.task import Batch, TextTask
+from murmura.swarm.inputs.kinds.opening import open_text
+from murmura.swarm.training.learner.task import Batch, TextTask
 
 RATES: Final = (1.2, 2.0, 3.0)
 """Multiples of the run's learning rate. The best one is the baseline."""

@@ -10,8 +10,8 @@ from murmura.node.commands.demo.plan import no_text, text_table
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.data.errors import DataError
-from murmura.swarm.data.legacy.sampler import Dataset
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.legacy.sampler import Dataset
 from murmura.swarm.pipeline.trainer.data import dataset_of
 
 STEPS: Final = 120

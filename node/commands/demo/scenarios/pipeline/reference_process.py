@@ -15,13 +15,13 @@ from murmura.node.commands.demo.comparison_process import tell
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import TextSpec
-from murmura.swarm.data.legacy.sampler import Dataset
-from murmura.swarm.data.legacy.text import read_run_text
-from murmura.swarm.data.sequences import TokenBatch
-from murmura.swarm.export.single_file import load_model, sample
+from murmura.swarm.inputs.data.legacy.sampler import Dataset
+from murmura.swarm.inputs.data.legacy.text import read_run_text
+from murmura.swarm.inputs.data.sequences import TokenBatch
 from murmura.swarm.pipeline.reference import held_out_loss, parameter_difference, train_reference
 from murmura.swarm.pipeline.trainer.data import dataset_of
-from murmura.swarm.system.calls import usable_cores
+from murmura.swarm.results.export.single_file import load_model, sample
+from murmura.swarm.runtime.system.calls import usable_cores
 
 _PROMPT: Final = b"def "
 _SAMPLE_BYTES: Final = 400

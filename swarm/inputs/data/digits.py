@@ -1,0 +1,20 @@
+"""scikit-learn's 1,797 handwritten 8 x 8 digits: real data that needs no download."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.data.images import Images, checked
+
+
+def read_digits() -> Images:
+    """Return the digits, with 17 grey levels scaled to 0-240. Raises DataError without scikit-learn."""
+    try:
+        from sklearn.datasets import load_digits
+    except ImportError as error:
+        raise DataError(
+            "the digits dataset needs scikit-learn, which is not installed: pip install scikit-learn"
+        ) from error
+    found = load_digits()
+    return checked((found.images * 15).astype(np.uint8), found.target, "the digits")

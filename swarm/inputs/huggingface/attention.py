@@ -1,0 +1,95 @@
+"""Gives a `transformers` model the attention of `swarm.inputs.models.attention`."""
+
+from __future__ import annotations
+
+import sys
+from types import SimpleNamespace
+from typing import Any, Final
+
+import torch
+from torch import Tensor
+
+from murmura.swarm.inputs.models.attention import has_fused_kernel, in_blocks
+
+SDPA: Final = "murmura_sdpa"
+_EAGER: Final = "murmura_eager"
+EAGER_TYPES: Final = frozenset(("gemma2", "gpt_oss"))
+"""They cap their scores or add sinks, which torch's kernels cannot do."""
+_REFUSING: Final = "minimax_m3"
+"""These types accept only the library's own implementations."""
+
+
+def bound_attention(network: Any) -> None:
+    """Keep a model's attention from taking quadratic memory, if the library lets us replace it."""
+    from transformers import AttentionInterface, AttentionMaskInterface
+    from transformers.masking_utils import sdpa_mask
+
+    config = network.config
+    if not network._can_set_attn_implementation() or config.model_type.startswith(_REFUSING):
+        return
+    if config._attn_implementation == "sdpa":
+        AttentionInterface.register(SDPA, sdpa)
+        AttentionMaskInterface.register(SDPA, sdpa_mask)
+        config._attn_implementation = SDPA
+    elif config.model_type in EAGER_TYPES:
+        AttentionInterface.register(_EAGER, _eager)
+        AttentionMaskInterface.register(_EAGER, sdpa_mask)
+        config._attn_implementation = _EAGER
+        network.base_model.config._attn_implementation = _EAGER  # a stage's masks use a copy
+
+
+def sdpa(
+    module: Any,
+    query: Tensor,
+    key: Tensor,
+    value: Tensor,
+    attention_mask: Tensor | None,
+    **options: Any,
+) -> tuple[Tensor, None]:
+    """Like the library's function, which returns (B, T, heads, width)."""
+    from transformers.integrations.sdpa_attention import repeat_kv, sdpa_attention_forward
+
+    mask = attention_mask
+    dropout = options.get("dropout", 0.0)
+    is_causal = options.get("is_causal", getattr(module, "is_causal", True))
+    is_special = query.size(2) == 1 or not is_causal or options.get("position_bias") is not None
+    if is_special or (mask is None and has_fused_kernel(query, key, value, None, dropout)):
+        return sdpa_attention_forward(module, query, key, value, mask, **options)[0], None
+
+    # The only fused kernel of older GPUs, and for float32, cannot share keys between heads.
+    groups = query.size(1) // key.size(1)
+    inputs = (query, repeat_kv(key, groups), repeat_kv(value, groups), mask)
+    ungrouped: Any = SimpleNamespace(is_causal=True)
+
+    def kernel(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None) -> Tensor:
+        output: Tensor = sdpa_attention_forward(ungrouped, query, key, value, mask, **options)[0]
+        return output.transpose(1, 2)
+
+    if has_fused_kernel(*inputs, dropout):
+        return kernel(*inputs).transpose(1, 2), None
+    return in_blocks(kernel, *inputs, has_dropout=bool(dropout)).transpose(1, 2).contiguous(), None
+
+
+def _eager(
+    module: Any,
+    query: Tensor,
+    key: Tensor,
+    value: Tensor,
+    attention_mask: Tensor | None,
+    **options: Any,
+) -> tuple[Tensor, None]:
+    """Call the model's own function. It adds a mask of floats, which exists only for one block."""
+    forward = sys.modules[type(module).__module__].eager_attention_forward
+
+    def kernel(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None) -> Tensor:
+        if mask is None:
+            rows, columns = query.size(2), key.size(2)
+            mask = query.new_ones(rows, columns, dtype=torch.bool).tril(columns - rows)
+        added = torch.where(mask, query.new_zeros(()), torch.finfo(query.dtype).min)
+        output: Tensor = forward(module, query, key, value, added, **options)[0]
+        return output.transpose(1, 2)
+
+    output = in_blocks(
+        kernel, query, key, value, attention_mask, has_dropout=bool(options.get("dropout"))
+    )
+    return output.transpose(1, 2).contiguous(), None

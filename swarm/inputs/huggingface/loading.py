@@ -1,0 +1,125 @@
+"""Loads a model for inference, in no more memory than its frozen weights take in training."""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+import torch
+from torch import Tensor, nn
+
+from murmura.swarm.inputs.huggingface.attention import bound_attention
+from murmura.swarm.inputs.huggingface.causal_lm import CausalLm, build_whole, outline, stored_config
+from murmura.swarm.inputs.huggingface.frozen import FrozenWeight, freeze, widened
+from murmura.swarm.inputs.huggingface.gpu_layers import base_layers
+from murmura.swarm.inputs.huggingface.weights import bits_of
+from murmura.swarm.inputs.model_files.folder import weight_files
+from murmura.swarm.inputs.models.footprint import FROZEN_BITS
+from murmura.swarm.runtime.hosting.device import (
+    device_of,
+    find_device,
+    free_bytes,
+    tensor_core_dtype,
+)
+from murmura.swarm.runtime.hosting.errors import DeviceError
+from murmura.swarm.runtime.system.readings import total_memory_bytes
+
+log = logging.getLogger(__name__)
+
+_WIDENED_BYTES_MAX: Final = 2 << 30
+_WIDENED_SHARE_MAX: Final = 0.25
+_HEADROOM: Final = 1.1
+"""For activations and the cache of a short conversation."""
+
+
+class ModelTooLargeError(DeviceError):
+    """The message says what would fit."""
+
+
+@dataclass(frozen=True, slots=True)
+class Target:
+    """Where a model may be loaded."""
+
+    device: str
+    """A `--device` setting."""
+    host_bytes: int = field(default_factory=total_memory_bytes)
+    is_strict: bool = False
+    """With `auto`, do not use the CPU for a model that is too large for the GPU."""
+
+
+def load_whole(
+    folder: Path, target: Target, *, bits: int = 32, tied: bool | None = None, files: int = 2
+) -> CausalLm:
+    """Move each weight to the device as it is read. Raises DataError, DeviceError.
+
+    Weights keep their stored type, or at most `bits` bits. Those of a small model are then widened
+    to float32, which gives the same results sooner.
+    """
+    network = outline(stored_config(folder, tied=tied, files=files))
+    wide_bytes = _weight_bytes(network, 32)
+    stored_bytes = sum(file.stat().st_size for file in weight_files(folder, files))
+    stored_bits = 16 if 0 < stored_bytes < 0.9 * wide_bytes else 32
+    device, room = _find_room(network, min(bits, stored_bits), target)
+    is_small = wide_bytes <= min(_WIDENED_BYTES_MAX, _WIDENED_SHARE_MAX * room)
+
+    def place(weight: Tensor) -> Tensor:
+        return (widened(weight) if is_small else weight).to(device)
+
+    module = build_whole(folder, seed=0, tied=tied, files=files, frozen_bits=bits, place=place)
+    bound_attention(module.network)
+    return module.to(device).eval()
+
+
+def prepare_inference(module: CausalLm) -> CausalLm:
+    """Adapt a loaded model to its GPU, if it has one. Its adapters must be merged or added already."""
+    device = device_of(module)
+    if device.type == "cpu":
+        return module
+    if tensor_core_dtype(device) == torch.bfloat16:
+        for layer in base_layers(module.network):
+            if not isinstance(layer.weight, FrozenWeight):  # autocast would round it for each token
+                layer.weight = nn.Parameter(freeze(layer.weight.detach(), 16), requires_grad=False)
+    module.fuse()
+    module.adapt_to_gpu(lambda: True)
+    return module
+
+
+def _find_room(network: Any, bits: int, target: Target) -> tuple[str, int]:
+    """Return a device that can hold the model, and its memory."""
+    device = find_device(target.device)
+    room = target.host_bytes if device == "cpu" else free_bytes(device)
+    need = _HEADROOM * _weight_bytes(network, bits)
+    if need <= room:
+        return device, room
+    place = "this machine" if device == "cpu" else device
+    problem = (
+        f"the model needs {_size(need)} with {bits}-bit weights, and {place} has {_size(room)}"
+    )
+    if need <= target.host_bytes and target.device == "auto" and not target.is_strict:
+        log.warning("using the CPU: %s", problem)
+        return "cpu", target.host_bytes
+    remedies = ["it fits with --device cpu"] if need <= target.host_bytes else []
+    if bits == 32 and need / 2 <= room:
+        remedies.append(
+            "`murmura export PATH --dtype bfloat16` writes a whole model at half the size"
+        )
+    if (quantized := _HEADROOM * _weight_bytes(network, 4)) <= room:
+        remedies.append(
+            f"4-bit weights would take {_size(quantized)}: use the adapters of a QLoRA run, or"
+            " quantize a GGUF export with llama.cpp"
+        )
+    remedies = remedies or ["use a larger machine, or the stages of a running pipeline"]
+    raise ModelTooLargeError("; ".join((problem, *remedies)))
+
+
+def _weight_bytes(network: Any, bits: int) -> float:
+    named = network.named_parameters()
+    return float(
+        sum(p.numel() * FROZEN_BITS[bits_of(network, name, bits)] for name, p in named) / 8
+    )
+
+
+def _size(count: float) -> str:
+    return f"{count / 2**30:.1f} GB" if count >= 2**30 else f"{count / 2**20:.0f} MB"

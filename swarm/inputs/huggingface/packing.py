@@ -1,0 +1,170 @@
+"""Compute a microbatch as one row without padding, and its common prefix only once.
+
+All layers but attention treat tokens independently, so they can run on the packed row. Attention
+runs on each example separately on a CPU, and on the padded batch on a GPU, where a call costs more
+than the padding. Large batches are padded in groups of similar length. The
+result equals that of the padded batch.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Container, Iterator
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any, Final
+
+import torch
+from torch import Tensor
+
+from murmura.swarm.inputs.huggingface.attention import SDPA, sdpa
+from murmura.swarm.runtime.hosting.device import is_large, send
+
+_ATTENTION: Final = "murmura_packed"
+PACKED_TYPES: Final = frozenset(
+    ("gemma", "gemma3_text", "gpt2", "llama", "mistral", "mixtral", "qwen2", "qwen3")
+)
+"""Architectures that are tested to mix tokens in plain causal attention only."""
+STAGED_TYPES: Final = PACKED_TYPES | {"granite", "granitemoe", "olmoe", "qwen3_moe", "smollm3"}
+"""Those that are tested as the stages of a pipeline."""
+_FIXED_ROPE: Final = ("default", "linear", "llama3", "yarn")
+"""Other kinds of rotary embedding depend on the length of the batch."""
+
+
+def can_pack(config: Any, length: int, types: Container[str] = PACKED_TYPES) -> bool:
+    """Tell whether rows of this length may be packed for this model."""
+    rope = getattr(config, "rope_parameters", None) or {}
+    ropes = [rope, *(value for value in rope.values() if isinstance(value, dict))]
+    return (
+        config.model_type in types
+        and config._attn_implementation in ("sdpa", SDPA, None)  # None before a model is built
+        and length <= (getattr(config, "sliding_window", None) or length)
+        and all(item.get("rope_type", "default") in _FIXED_ROPE for item in ropes)
+        and not getattr(config, "output_router_logits", False)
+    )
+
+
+class Padding:
+    """Converts between a packed row and a batch that is padded on the right, with arbitrary tokens.
+
+    Args:
+      kept: (B, T), the positions that the packed row has.
+      by_length: make several batches, in which no row is padded to more than twice its length.
+    """
+
+    def __init__(
+        self, kept: Tensor, prefix: int, device: torch.device, *, by_length: bool = False
+    ) -> None:
+        sources = kept.flatten().cumsum(0).sub(1).view_as(kept)
+        sources[:, :prefix] = torch.arange(prefix)
+        lengths = prefix + kept[:, prefix:].sum(dim=1)
+        classes = (lengths.max() / lengths).log2().long() * by_length
+        groups = [classes == each for each in sorted(set(classes.tolist()))]
+        self._shapes = [(int(rows.sum()), int(lengths[rows].max())) for rows in groups]
+
+        def in_order(values: Tensor) -> Tensor:
+            parts = zip(groups, self._shapes, strict=True)
+            return torch.cat([values[rows, :length].flatten() for rows, (_, length) in parts])
+
+        sources = in_order(sources)
+        places = in_order(kept).nonzero().flatten()
+        self.growth = len(sources) / len(places)
+        self._is_dense = len(groups) == 1 and len(places) == len(sources)
+        self._sources = send(sources, device)
+        self._places = send(places[sources[places].argsort()], device)
+
+    def groups(self, states: Tensor) -> list[Tensor]:
+        """Map (1, heads, tokens, width) to (B, heads, T, width) for each batch."""
+        tokens = states.squeeze(0).transpose(0, 1)
+        tokens = tokens if self._is_dense else tokens.index_select(0, self._sources)
+        sizes = [rows * length for rows, length in self._shapes]
+        parts = tokens.split_with_sizes(sizes) if len(sizes) > 1 else [tokens]
+        shaped = zip(parts, self._shapes, strict=True)
+        return [part.view(*shape, *part.shape[1:]).transpose(1, 2) for part, shape in shaped]
+
+    def pad(self, states: Tensor) -> Tensor:
+        """Return the only one of the `groups`."""
+        (batch,) = self.groups(states)
+        return batch
+
+    def pack(self, outputs: Tensor, *further: Tensor) -> Tensor:
+        """Map each batch's (B, T, heads, width) to (1, tokens, heads, width)."""
+        parts = [each.flatten(0, 1) for each in (outputs, *further)]
+        tokens = torch.cat(parts) if further else parts[0]
+        return (tokens if self._is_dense else tokens.index_select(0, self._places))[None]
+
+
+class Pack:
+    """The layout of a packed row: the shared prefix, then the rest of each example.
+
+    Args:
+      tokens: (B, T), on the host.
+      predicts: (B, T), on the host: the positions whose output is needed. Later tokens are omitted.
+      device: the model's.
+    """
+
+    def __init__(self, tokens: Tensor, predicts: Tensor, device: torch.device) -> None:
+        positions = torch.arange(tokens.size(1)).expand_as(tokens)
+        lengths = (positions * predicts).amax(dim=1) + 1
+        shared = (tokens == tokens[0]).all(dim=0) & ~predicts.any(dim=0)
+        self._prefix = min(int(shared.cumprod(dim=0).sum()), int(lengths.min()) - 1)
+        self._sizes: list[int] = [self._prefix, *(lengths - self._prefix).tolist()]
+        kept = positions < lengths[:, None]
+        kept[1:, : self._prefix] = False
+        self.tokens = send(tokens[kept][None], device)
+        self.positions = send(positions[kept][None], device)
+        self.predicts = predicts[kept][None]
+        self.padding = None if device.type == "cpu" else Padding(kept, self._prefix, device)
+        self._kept = kept
+
+    @functools.cached_property
+    def by_length(self) -> Padding:
+        return Padding(self._kept, self._prefix, self.tokens.device, by_length=True)
+
+    def examples(self, states: Tensor) -> list[Tensor]:
+        """Split (1, heads, tokens, width) into whole examples, each with the prefix."""
+        prefix, *rests = states.split_with_sizes(self._sizes, dim=2)
+        return [torch.cat((prefix, rest), dim=2) for rest in rests]
+
+    def join(self, outputs: list[Tensor]) -> Tensor:
+        """Pack the examples' outputs, (1, tokens, heads, width) each."""
+        return torch.cat([outputs[0], *(rest[:, self._prefix :] for rest in outputs[1:])], dim=1)
+
+
+def packed_attention(config: Any) -> AbstractContextManager[None]:
+    """Within this block the model's forward takes `pack=Pack(...)`."""
+    from transformers import AttentionInterface
+
+    AttentionInterface.register(_ATTENTION, _attend)
+    return attention(config, _ATTENTION)
+
+
+@contextmanager
+def attention(config: Any, implementation: str) -> Iterator[None]:
+    """Use another attention implementation within this block."""
+    before = config._attn_implementation
+    config._attn_implementation = implementation
+    try:
+        yield
+    finally:
+        config._attn_implementation = before
+
+
+def _attend(
+    module: Any,
+    query: Tensor,
+    key: Tensor,
+    value: Tensor,
+    mask: None,
+    *,
+    pack: Pack,
+    **options: Any,
+) -> tuple[Tensor, None]:
+    if pack.padding is not None:
+        padding = pack.by_length if is_large(query, pack.padding.growth) else pack.padding
+        groups = zip(*map(padding.groups, (query, key, value)), strict=True)
+        return padding.pack(
+            *(sdpa(module, q, k, v, None, **options)[0] for q, k, v in groups)
+        ), None
+    examples = zip(*map(pack.examples, (query, key, value)), strict=True)
+    outputs = [sdpa(module, q, k, v, None, **options)[0] for q, k, v in examples]
+    return pack.join(outputs), None

@@ -1,0 +1,19 @@
+"""The call by which a client generates text on the stages of a pipeline."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from murmura.protocols.formats import Format
+from murmura.protocols.schema import encode_for_peers
+from murmura.protocols.staged_inference.calls import GENERATE_SERVICE, call_untrusted
+from murmura.swarm.runtime.calls.rpc import Rpc
+
+_IS_INTERACTIVE: Final[Format[bool]] = Format(
+    lambda data: isinstance(data, dict) and data.get("interactive") is True,
+    lambda is_set: {"interactive": is_set},
+)
+"""See `FeedCall`. Releases before 0.10 send nil, and ignore the content."""
+
+GENERATE: Final = Rpc(GENERATE_SERVICE, Format(call_untrusted, encode_for_peers), _IS_INTERACTIVE)
+"""Its limits and timeouts grow with the model."""

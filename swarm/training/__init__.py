@@ -1,0 +1,1 @@
+"""How one member learns: its objectives, its local steps and their evaluation."""

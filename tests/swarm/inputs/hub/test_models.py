@@ -1,0 +1,70 @@
+"""A whole model is checked before its weights are downloaded."""
+
+import pytest
+
+from murmura.node.commands.create.hub import model_on_disk
+from murmura.node.errors import ConfigError
+from murmura.protocols.run.files import digest_of
+from murmura.swarm.inputs.files.hub_model import HubModel
+from murmura.swarm.inputs.files.weights import header_span
+from murmura.swarm.inputs.huggingface.hub import find_revision
+from murmura.swarm.inputs.model_files.folder import files_in
+from testkit.fakes.local_hub import COMMIT, MODEL
+from testkit.swarm.huggingface.published import update_json
+from testkit.swarm.huggingface.quantized import make_fp8
+
+
+def fetch():
+    return model_on_disk(MODEL, meter=lambda _: True)
+
+
+def test_exactly_the_indexed_shards_are_downloaded_once(tmp_path, serve):
+    source = make_fp8(tmp_path / "source")
+    (source / "model-00001-of-00009.safetensors").write_bytes(b"stale")
+    hub = serve(source, kind="model")
+    folder = fetch()
+    assert files_in(find_revision(MODEL, COMMIT), 2) == files_in(source, 2)
+    assert not [each for each in hub.downloads if "00009" in each.name]
+    hub.downloads.clear()
+    assert fetch() == folder
+    assert not hub.downloads
+    hub.is_down = True
+    assert fetch() == folder
+    (find_revision(MODEL, COMMIT) / "scales.safetensors").unlink()
+    with pytest.raises(ConfigError, match="could be downloaded"):
+        fetch()
+
+
+@pytest.mark.parametrize(
+    ("change", "says"),
+    [
+        ({"quantization_config": {"quant_method": "gptq"}}, "are quantized with 'gptq'"),
+        ({"quantization_config": None}, "are quantized .* F8_E4M3"),
+        ({"model_type": "own"}, "is of type 'own'"),
+        ({}, "has no tokenizer.json"),
+    ],
+)
+def test_a_refusal_costs_only_headers(tmp_path, serve, change, says):
+    source = make_fp8(tmp_path / "source")
+    update_json(source / "config.json", change)
+    if not change:
+        (source / "tokenizer.json").unlink()
+    hub = serve(source, kind="model")
+    with pytest.raises(ConfigError, match=f"{MODEL} {says}"):
+        fetch()
+    sent = sum(each.byte_count for each in hub.downloads if each.name == "codes.safetensors")
+    assert sent <= header_span(source / "codes.safetensors").stop
+
+
+@pytest.mark.parametrize("version", [2, 3])
+def test_runs_from_before_the_processors_template_was_hashed_find_their_model(
+    tmp_path, serve, version
+):
+    source = make_fp8(tmp_path / "source")
+    before = files_in(source, 2)
+    update_json(source / "chat_template.json", {"chat_template": "x"})
+    files = files_in(source, version)
+    assert (files == before) == (version == 2)
+    serve(source, kind="model")
+    model = HubModel.at(MODEL, COMMIT, uses_token=False)
+    assert model.write_small_files(tmp_path, sha256=digest_of(files)) == files
