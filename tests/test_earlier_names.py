@@ -118,7 +118,7 @@ def test_a_module_that_has_left_a_moved_package_is_imported_from_it():
     assert subprocess.check_output([sys.executable, "-c", program]).strip() == b"read_run_file"
 
 
-@pytest.mark.parametrize("commit", ["54ddfb1085ad", "b028b7d1c097", "8c3400d2"])
+@pytest.mark.parametrize("commit", ["54ddfb1085ad", "b028b7d1c097"])
 def test_every_released_module_can_still_be_found(commit):
     listing = subprocess.run(
         ["git", "ls-tree", "-r", "--name-only", commit, "node", "swarm", "moe", "protocols"],

@@ -289,9 +289,8 @@ def test_only_the_run_and_the_objectives_ask_which_objective_it_is() -> None:
     question = re.compile(
         r"teaches_preferences|import .*\b(Dpo|Rehearsing)\b|swarm\.training\.preferences"
     )
-    asking = {
-        path.parent for path in _modules(*PACKAGES) if question.search(path.read_text("utf-8"))
-    }
+    paths = set(_modules(*PACKAGES)) - {ROOT / "protocols/earlier_names.py"}  # it only lists names
+    asking = {path.parent for path in paths if question.search(path.read_text("utf-8"))}
     assert asking == {
         ROOT / "protocols/run",
         ROOT / "swarm/training/objectives",

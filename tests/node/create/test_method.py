@@ -40,7 +40,7 @@ def test_plan_suggests_the_method_that_new_chooses(tmp_path, monkeypatch):
     monkeypatch.setattr(measuring, "measure_mode", lambda *_: [SimpleNamespace(value=20.0)])
     monkeypatch.setattr(comparison, "in_other_modes", lambda run, nodes: [run])
     monkeypatch.setattr(measuring, "cap_library_threads", lambda _: None)
-    config, suggested = SimpleNamespace(compute_threads=1), []
+    config, suggested = SimpleNamespace(compute_threads=1, checkpoints_kept=3), []
     for upload in (1e4 * 1.3**power for power in range(30)):
         planned = comparison.plans(run, config, nodes=4, upload_bytes_s=upload, seconds=0)
         best = best_method(run, 4, MemberSpeed(1 / 20, 0.0, upload))
