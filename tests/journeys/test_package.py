@@ -60,13 +60,7 @@ def test_old_imports_give_the_installed_modules(machines, installed):
 
 
 def test_the_modules_of_a_user_win_and_the_api_still_loads(machines):
-    for name in (
-        "swarm.py",
-        "protocols.py",
-        "moe/trunk/layer.py",
-        "node/__init__.py",
-        "node/config.py",
-    ):
+    for name in ("swarm.py", "protocols.py", "moe/layer.py", "node/__init__.py", "node/config.py"):
         path = machines[0].home / name
         path.parent.mkdir(exist_ok=True)
         path.write_text("OWNER = 'user'")
