@@ -26,7 +26,7 @@ AT_MOST: Final = {
 RECORDS: Final = {
     "new_peak_gb": Record(0.64, noise=0.2),
     "stage_forecast_error": Record(0.11, noise=0.06),
-    "gain_ratio_to_one_process": Record(0.997, noise=0.03),
+    "gain_ratio_to_one_process": Record(1.0, noise=0.03),
 }
 REAL_AT_LEAST: Final = {"gain_ratio_to_one_process": 0.95}
 REAL_AT_MOST: Final = {"audits_failed": 0}
