@@ -18,13 +18,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Range, SchemaError, decode, encode
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.mode_info import ModeInfo
-from murmura.swarm.runtime.calls import (
-    Answer,
-    CallError,
-    CallTimeoutError,
-    Incoming,
-    PeerUnreachableError,
-)
+from murmura.swarm.runtime import calls
 from murmura.swarm.runtime.calls.endpoints import Endpoint
 from murmura.swarm.runtime.presence import Presence
 from murmura.swarm.runtime.resources import Resources
@@ -57,12 +51,12 @@ class ToyMode:
     def wire(self) -> Mapping[str, Endpoint]:
         return {"toy": Endpoint(self._answer)}
 
-    async def _answer(self, incoming: Incoming) -> Answer:
+    async def _answer(self, incoming: calls.Incoming) -> calls.Answer:
         try:
             self._counter = max(self._counter, decode(Raise, incoming.message).to)
         except SchemaError as error:
             raise RemoteProtocolError(f"not a Raise: {error}") from error
-        return Answer({})
+        return calls.Answer({})
 
     async def run(self, resources: Resources, *, task_status: Any) -> None:
         self._presence.announce(b"\x80")
@@ -82,7 +76,7 @@ class ToyMode:
         try:
             for peer in self._others:
                 await resources.caller.call(peer, "toy", encode(wanted), deadline_s=5.0)
-        except (CallError, CallTimeoutError, PeerUnreachableError):
+        except (calls.CallError, calls.CallTimeoutError, calls.PeerUnreachableError):
             return  # asked again: raising to the same number twice raises it once
         self._counter = wanted.to
 
