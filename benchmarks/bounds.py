@@ -7,6 +7,7 @@ import sys
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from types import MappingProxyType
 from typing import Any, NoReturn
 
 from benchmarks.workers import processor
@@ -49,7 +50,7 @@ def judge(
     result: Mapping[str, Any],
     at_least: Mapping[str, float],
     at_most: Mapping[str, float],
-    records: Mapping[str, Record],
+    records: Mapping[str, Record] = MappingProxyType({}),
 ) -> Verdict:
     """Judge the figures that were measured. A record never excuses a goal that it has reached."""
     floors, ceilings = dict(at_least), dict(at_most)

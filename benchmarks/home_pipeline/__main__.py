@@ -78,10 +78,10 @@ def main(
         folder.mkdir(exist_ok=True)
         if data is not None:
             found = quality.measure(folder, data, name)
-            verdict = judge(found, QUALITY_AT_LEAST, {}, records={})
+            verdict = judge(found, QUALITY_AT_LEAST, {})
         elif of_audits:
             found = _prepare(folder) | scenarios.audit_cost(folder, steps=3)
-            verdict = judge(found, AUDITS_AT_LEAST, AUDITS_AT_MOST, records={})
+            verdict = judge(found, AUDITS_AT_LEAST, AUDITS_AT_MOST)
         else:
             found = _prepare(folder) | _measure(folder)
             verdict = judge(found, AT_LEAST, AT_MOST, RECORDS)

@@ -74,7 +74,7 @@ def main(
             found |= parts[name](folder, model_folder(MODEL), seed)
     found = real.lowest_speed(found) | found
     at_least = real.AT_LEAST if is_real else AT_LEAST
-    report_and_exit(found, judge(found, at_least, AT_MOST, records={}), started_s)
+    report_and_exit(found, judge(found, at_least, AT_MOST), started_s)
 
 
 if __name__ == "__main__":
