@@ -62,8 +62,6 @@ class CheckpointFiles:
         self._cpu_s = 0.0
         """CPU time spent copying and writing."""
         self._written = 0
-        self.unaligned: set[str] = set()
-        """See `expired`."""
 
     @property
     def size_bytes(self) -> int:
@@ -196,9 +194,9 @@ class CheckpointFiles:
 
     # --- deleting ---
 
-    async def prune(self, needed: Collection[str]) -> None:
-        """Delete the expired checkpoints. See `Part.needs`."""
-        await trio.to_thread.run_sync(self._forget_old, needed, limiter=self._writing)
+    async def prune(self, needed: Collection[str], unaligned: Collection[str]) -> None:
+        """Delete the expired checkpoints. See `expired` for the arguments."""
+        await trio.to_thread.run_sync(self._forget_old, needed, unaligned, limiter=self._writing)
 
     async def forget(self, part: str) -> None:
         self._sizes.pop(part, None)
@@ -226,7 +224,7 @@ class CheckpointFiles:
             for path in self._folder.rglob(f"*{PARTIAL_SUFFIX}"):
                 path.unlink()
 
-    def _forget_old(self, needed: Collection[str]) -> None:
+    def _forget_old(self, needed: Collection[str], unaligned: Collection[str]) -> None:
         """In a thread. Never raises, so writes proceed; failed deletions are retried after the next."""
         try:
             gone: Sequence[Checkpoint] = expired(
@@ -236,7 +234,7 @@ class CheckpointFiles:
                 now_unix_s=unix_s(),
                 needed=needed,
                 older_bytes_max=self._config.checkpoints_older_mb * 10**6,
-                unaligned=self.unaligned,
+                unaligned=unaligned,
             )
             self._delete(gone)
         except Exception:

@@ -68,6 +68,8 @@ class Checkpoints:
         }
         self._cadences = defaultdict[str, Cadence](lambda: Cadence(**every))
         self._own_cadences = defaultdict[str, OwnCadence](lambda: OwnCadence(**every))
+        self._unaligned: set[str] = set()
+        """Parts that are offered with `any_version`."""
         self._send, self._offered = trio.open_memory_channel[tuple[Part, int, Copied, PartFacts]](0)
         self._skipped = 0
         self._retained = frozenset[str]()
@@ -165,7 +167,7 @@ class Checkpoints:
     ) -> None:
         """Checkpoint a part if it is due. Returns once it is copied or, with `last`, written."""
         if any_version:
-            self._files.unaligned.add(part.name)
+            self._unaligned.add(part.name)
         if last:
             await self.save(part, compute)
             await self.save_best()
@@ -352,7 +354,7 @@ class Checkpoints:
         self.unwritten.pop(part.name, None)
         self._passed_over.discard(part.name)
         self._problems.note_written(part.name)
-        await self._files.prune(self._retained.union(part.needs))
+        await self._files.prune(self._retained.union(part.needs), frozenset(self._unaligned))
 
     def _note_unwritten(self, part: Part, error: Exception) -> None:
         if isinstance(error, OSError):
