@@ -8,22 +8,16 @@ import shutil
 import signal
 import socket
 import subprocess
-import time
 import urllib.request
 from contextlib import suppress
+from functools import partial
 
 from murmura.node.machine.control.local import LOOPBACK, MURMURA
+from testkit import patience
 from testkit.node.processes import environment
 from testkit.patience import PATIENCE_S
 
-
-def until(condition):
-    """Return the first true result of `condition`."""
-    deadline_s = time.monotonic() + 2 * PATIENCE_S
-    while not (result := condition()):
-        assert time.monotonic() < deadline_s, "the condition never held"
-        time.sleep(1.0)
-    return result
+until = partial(patience.until, every_s=1.0, timeout_s=2 * PATIENCE_S)
 
 
 def install(directory, name, *command):

@@ -6,7 +6,6 @@ import shutil
 import socket
 import subprocess
 import tempfile
-import time
 from pathlib import Path
 
 import pytest
@@ -15,7 +14,7 @@ from murmura.node import exit_codes
 from murmura.node.machine.control.local import LOOPBACK, MURMURA
 from murmura.node.machine.host.identity import Identity
 from testkit.node.short_runs import write_run
-from testkit.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S, until
 
 USER, OTHER = 61234, 61235
 _MOUNTS = (
@@ -41,13 +40,6 @@ def as_user(uid):
     """The capability lets the user read an installation in root's home."""
     caps = "--inh-caps", "+dac_read_search", "--ambient-caps", "+dac_read_search"
     return "setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups", *caps
-
-
-def wait_for(condition):
-    deadline_s = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.5)
 
 
 class Machine:
@@ -109,14 +101,14 @@ def test_root_uses_every_command_and_leaves_only_the_users_files(machine):
     environ = machine.environ | {"HOME": str(machine.state)}
     with subprocess.Popen([*command, *machine.places], env=environ, cwd=top) as node:
         try:
-            wait_for(lambda: machine.is_finished_at(13))
+            until(lambda: machine.is_finished_at(13))
             refused = machine.run("status", user=as_user(OTHER))
             assert refused.returncode == exit_codes.NO_PERMISSION
             assert "belongs to another user" in refused.stderr
             machine.ok("ban", Identity(bytes(32)).peer_id)
             assert json.loads(machine.ok("export", "live", "--json"))["path"] == str(home / "live")
             machine.ok("amend", "--steps", "+2")  # with root's own key
-            wait_for(lambda: machine.is_finished_at(15))
+            until(lambda: machine.is_finished_at(15))
             assert "PROBLEM state" not in machine.run("doctor").stdout
             machine.ok("stop")
         finally:

@@ -12,7 +12,7 @@ import pytest
 from murmura.node.machine.control.local import MURMURA
 from murmura.protocols.relay_access import token_from_text
 from testkit.node.processes import Daemon, daemons, environment
-from testkit.patience import PATIENCE_S
+from testkit.patience import until
 from testkit.processes import homes_stun
 from testkit.processes.homes import PORT, PUBLIC, ROUTERS, missing, open_homes
 from testkit.processes.swarm import write_run_file
@@ -67,14 +67,6 @@ def build(tmp_path_factory):
             stack.enter_context(open_homes(*routers)),
             stack.enter_context(daemons()),
         )
-
-
-def until(condition):
-    deadline_s = time.monotonic() + PATIENCE_S
-    while not (result := condition()):
-        assert time.monotonic() < deadline_s, "the condition never held"
-        time.sleep(0.5)
-    return result
 
 
 def join(inviter):

@@ -3,10 +3,11 @@
 import os
 import shutil
 import subprocess
-import time
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
+from testkit import patience
 from testkit.node.processes import REPOSITORY
 
 CACHE = Path(os.environ["DEPLOY_CACHE"])
@@ -34,13 +35,7 @@ def run(*command, **options):
     return done.stdout
 
 
-def until(condition, every_s=0.5):
-    """Return the first true result of `condition`."""
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not (result := condition()):
-        assert time.monotonic() < deadline_s, "the condition never held"
-        time.sleep(every_s)
-    return result
+until = partial(patience.until, timeout_s=TIMEOUT_S)
 
 
 @contextmanager
