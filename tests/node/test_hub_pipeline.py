@@ -60,6 +60,15 @@ def test_new_reads_only_headers_and_works_offline_from_the_cache(tmp_path, serve
     assert "from this machine" in said
 
 
+def test_new_refuses_a_model_whose_headers_lack_a_tensor(tmp_path, serve):
+    tensors = read_tensors(folder := write_sharded(tmp_path / "model"))
+    del tensors["model.norm.weight"]
+    write_shards(folder, tensors)
+    serve(folder, kind="model")
+    with pytest.raises(ConfigError, match=r"lack 1 tensors of the model, model\.norm\.weight"):
+        new_run(tmp_path)
+
+
 @pytest.mark.parametrize("is_gated", [False, True])
 def test_nodes_fetch_their_stages_and_export_adapters_for_the_hub_model(tmp_path, serve, is_gated):
     hub = serve(write_sharded(tmp_path / "model"), kind="model")

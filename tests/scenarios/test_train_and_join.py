@@ -2,10 +2,12 @@
 
 import shutil
 import time
+from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
 import pytest
+import trio
 
 from murmura.node import exit_codes
 from murmura.node.commands.cli.lending import Offer
@@ -117,10 +119,10 @@ def test_an_earlier_invite_leads_to_the_teams_present_run_with_consent(kind):
     play(scenario)
 
 
-def lacking_peft():
+def lacking(package):
     return mock.patch(
         "murmura.node.stored.forecast.requirements.importlib",
-        **{"util.find_spec": lambda name: None if name == "peft" else name},
+        **{"util.find_spec": lambda name: None if name == package else name},
     )
 
 
@@ -142,7 +144,7 @@ def test_a_machine_that_cannot_train_is_refused_before_the_download():
             assert not list(friend.state_dir.glob("runs/*"))
             return friend.daemon.stderr
 
-        with lacking_peft():
+        with lacking("peft"):
             assert "pip install 'murmura[huggingface]'" in await refusal()
         with mock.patch.object(shutil, "disk_usage", return_value=mock.Mock(free=1000)):
             assert "of disk space" in await refusal()
@@ -167,7 +169,7 @@ def test_a_follower_skips_the_run_and_the_owner_learns_why(verb, lack):
         await world.until(lambda: owner.progress.in_run)
         friend.verb = verb
         if lack == "peft":
-            lacking_peft().start()
+            lacking("peft").start()
         await join("--follow --fetch-max-mb 1")
         await world.until(lambda: "b reports: skipping this run" in owner.daemon.stdout)
         assert lack in friend.participation.skip_reason
@@ -189,4 +191,20 @@ def test_a_join_that_is_killed_during_its_questions_asks_them_again():
             await friend.kill()
         assert "no run to take part in" in (await friend.murmura("run")).stderr
 
+    play(scenario)
+
+
+def test_a_follower_without_bitsandbytes_downloads_no_weights_of_a_4_bit_pipeline():
+    async def scenario(world):
+        kind = KINDS["pipeline, replicas"]
+        run = Run(world, replace(kind, options=f"{kind.options} --base-bits 4"))
+        (owner,) = await run.start(a="")
+        await world.until(lambda: owner.progress.in_run)
+        with lacking("bitsandbytes"):
+            await run.join(friend := world.node("b"), owner, "--follow")
+            await trio.sleep(60)
+        assert not has_weights(friend)
+        assert "bitsandbytes" in friend.participation.skip_reason
+
+    pytest.importorskip("bitsandbytes")
     play(scenario)

@@ -78,3 +78,9 @@ def test_scarce_text_limits_the_length():
 
 def test_a_run_without_muon_keeps_the_earlier_recipe():
     assert created(expect=64, optimizer_bits=8)[0].table.recipe == "pretraining"
+
+
+@pytest.mark.parametrize("own_data", [False, True])
+def test_a_slow_founder_sets_no_pace_for_the_members_of_a_gossip_run(own_data):
+    choices = Choices(name="crowd", mode="gossip", own_data=own_data)
+    assert draft_run(choices, findings(MODEL, cores=1)).run().table.batch_every_s == 0

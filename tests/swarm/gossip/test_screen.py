@@ -10,6 +10,7 @@ from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.run_file import create_run_file
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.moe.settings import MoeSpec
 from murmura.swarm.gossip.arithmetic import average_, moments
 from murmura.swarm.gossip.models import Models, Received
 from murmura.swarm.gossip.table import Table
@@ -71,9 +72,9 @@ def members(tmp_path_factory):
     )
     tasks = {words: open_task(run, path=str(path)) for words, path in paths.items()}
 
-    def members(*texts, same_data=False):
+    def members(*texts, same_data=False, spec=None):
         torch.manual_seed(0)
-        spec = replace(run.table, own_share=0.5)
+        spec = spec or replace(run.table, own_share=0.5)
         learners = (
             Learner(run, tasks[text], tasks[text].batches(0, salt=bytes([index])), seed=1)
             for index, text in enumerate(texts)
@@ -132,3 +133,18 @@ def test_the_variance_of_a_clipped_model_does_not_scale_ours():
     huge = 1000 * own
     average_(own, [huge], [moments(huge, table)], table, GossipSpec(screen=True), weights=[1e-5])
     assert own.max() == pytest.approx(1, rel=0.01)
+
+
+def test_one_ruined_trunk_of_eight_moves_a_sound_one_no_further_than_the_others_are(members):
+    ours, *others = team = members(*[ENGLISH] * 8, same_data=True, spec=MoeSpec().averaging())
+    FAULTS["huge"](others[-1].learner)
+    for models in team:
+        models.learner.train_batch()
+        models.keep(1, models.copy())
+    received = [
+        Received(peer(index), other.newest, ours.measure(other.newest, 0))
+        for index, other in enumerate(others)
+    ]
+    before = ours.newest.clone()
+    ours.average(0, received, [model.peer for model in received])
+    assert 0 < before.dist(ours.learner.flat) <= max(before.dist(m.newest) for m in others[:-1])

@@ -124,3 +124,17 @@ def test_packed_examples_share_their_prefix_and_nothing_else(kind):
     found = loss.item(), {name: p.grad for name, p in module.named_parameters()}
     assert computed == [[[3, 4, 5, 6, 7, 8, 9, 11, 6]]]
     assert_equal(found, library_gradients(module.network, examples))
+
+
+def test_generation_ends_at_each_of_the_models_stop_tokens(tmp_path):
+    def insist(module, inputs, logits):
+        passes.append(stop)
+        logits[..., stop] = 1e4
+
+    model, passes = open_folder(write_family("llama3", tmp_path)), []
+    model.module.network.get_output_embeddings().register_forward_hook(insist)
+    stops = transformers.GenerationConfig.from_pretrained(tmp_path).eos_token_id
+    assert len(stops) == 3
+    for stop in stops:
+        assert model.generate("the mill", length=40, temperature=0) == "the mill", stop
+    assert passes == stops

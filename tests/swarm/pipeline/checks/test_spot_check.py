@@ -15,6 +15,8 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.routing.trainer_events import AskStage
 from murmura.protocols.pipeline.steps.tally import Attempt
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run.model import MixtureSpec
 from murmura.swarm.pipeline.checks.spot_check import Answered, SpotChecker
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
 from murmura.swarm.runtime.calls import CallTimeoutError, WireTensor
@@ -33,7 +35,7 @@ ME, A, B, C = peer_ids(4)
 
 
 def find_false(
-    answers: dict[PeerID, Tensor | None], *, asked: PeerID, looks: int = 2
+    answers: dict[PeerID, Tensor | None], *, asked: PeerID, looks: int = 2, run: RunSpec = RUN
 ) -> list[PeerID]:
     """Return who is found false, when replicas answer like this; None: not at all."""
     found: list[PeerID] = []
@@ -49,7 +51,7 @@ def find_false(
     async def main() -> None:
         async with ComputeThread("codec") as codec:
             spot_checker = SpotChecker(
-                RUN,
+                run,
                 ME,
                 codec,
                 random.Random(1),
@@ -108,6 +110,28 @@ def test_noise_in_tokens_near_zero_is_tolerated() -> None:
     one[:, 8:] *= 1e-3
     other[:, 8:] *= -1e-3
     assert find_false({A: other, B: one, C: one}, asked=A) == []
+
+
+@pytest.mark.parametrize(
+    ("is_mixture", "tokens", "found"), [(True, 3, []), (True, 6, [A]), (False, 3, [A])]
+)
+def test_rounding_may_send_a_few_tokens_of_a_mixture_to_other_experts(
+    is_mixture: bool, tokens: int, found: list[PeerID]
+) -> None:
+    model = HuggingFaceSpec(
+        kind="huggingface",
+        sha256="0" * 64,
+        parameters=10_000,
+        layers=3,
+        width=16,
+        vocabulary=256,
+        context=16,
+        mixture=MixtureSpec(experts=4, active=2, parameters=5000) if is_mixture else None,
+    )
+    true, rerouted = TRUE.float(), TRUE.float()
+    rerouted[0, :tokens] *= 0.7
+    run = dataclasses.replace(RUN, model=model)
+    assert find_false({A: rerouted, B: true, C: true}, asked=A, run=run) == found
 
 
 def test_once_is_an_accident() -> None:

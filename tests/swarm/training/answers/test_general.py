@@ -88,3 +88,16 @@ def test_a_drop_is_followed_up_until_it_is_certain_whatever_the_time(lost, asked
     before, after = replying(*"7" * 32), replying(*"0" * lost, *"7" * 32)
     found = sampled_general(questions, before=before, after=after, rows=20, seconds=0.0)
     assert (found.asked, found.has_fallen) == (asked, lost > 1)
+
+
+def test_a_model_that_can_open_its_reasoning_gets_the_tokens_to_finish_it(tmp_path):
+    def tokens_max():
+        return {each.tokens_max for each in general_questions(tokenizer, chat, 999)}
+
+    folder = write_family("smollm2", tmp_path / "model")
+    chat = new(write_rows(tmp_path / "faq.jsonl", faq(3)), folder).data.chat
+    shared = load_tokenizer(folder).backend_tokenizer
+    tokenizer = type(shared).from_str(shared.to_str())
+    assert max(tokens_max()) < 50
+    tokenizer.add_tokens(["<think>", "</think>"])
+    assert min(tokens_max()) >= 500

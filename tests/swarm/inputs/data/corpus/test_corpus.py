@@ -187,3 +187,23 @@ def test_run_text_resumes_an_earlier_run_on_a_file_that_is_now_read_differently(
     changed = read_run_file(kept_run_file(str(data), kept.parent, model=str(base)))
     text = run_file_for(str(data), model=str(base)) + security_table(default_key(tmp_path).peer_id)
     assert changed == run_from_plain(tomllib.loads(text))
+
+
+def test_the_context_holds_conversations_that_are_longer_than_a_piece_of_text(tmp_path):
+    model = write_family("llama3", tmp_path / "model", max_position_embeddings=2048)
+    rows = [{"question": f"{n} {noise(900)}", "answer": "No."} for n in range(3)]
+    run = new(write_rows(tmp_path / "long.jsonl", rows), model, validation=0.0)
+    corpus = open_text(run)
+    assert [len(row) > 800 for row in rows_of(corpus, corpus.training)] == [True] * 3
+    assert run.model.context > 800
+
+
+def test_copies_of_validation_documents_are_not_trained_on(tmp_path, base):
+    for folder in ("notes", "old notes"):
+        (tmp_path / folder).mkdir()
+        for n in range(20):
+            (tmp_path / folder / f"{n}.txt").write_text(f"Note {n} is about the mill.")
+    corpus = open_text(new(tmp_path, base))
+    held_out = set(rows_of(corpus, corpus.validation))
+    assert held_out
+    assert held_out.isdisjoint(rows_of(corpus, corpus.training))

@@ -25,6 +25,8 @@ TOOL = {"name": "tide", "parameters": {}}
     ("row", "expected"),
     [
         ({"instruction": "Q", "input": 2, "output": False, "text": "x"}, "u:Q\n\n2 [false]"),
+        ({"instruction": "Q", "output": 0}, "u:Q [0]"),
+        ({"instruction": "Q", "output": {"port": "Å"}}, 'u:Q [{"port": "Å"}]'),
         ({"instruction": "Q", "context": "", "response": "  A\n"}, "u:Q [  A\n]"),
         (QA | {"System Prompt": "S", "history": [["P", "B"]]}, "s:S u:P [B] u:Q [A]"),
         ({"context": "C", "question": "Q", "answers": {"text": ["A", "B"]}}, "u:C\n\nQ [A]"),
