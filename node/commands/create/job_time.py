@@ -23,6 +23,7 @@ from murmura.swarm.runtime.planning.estimates import LOCAL_BYTES_S
 LONG_JOB_S: Final = 2 * HOURS * 3600
 _HELPFUL_GAIN: Final = 1.2
 """A smaller one is within the error of the forecast."""
+_HARMFUL_DELAY: Final = 1.5
 
 
 def duration_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[Note]:
@@ -38,6 +39,8 @@ def duration_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator
     if info.estimator and (needed > 1 or not choices.own_data):
         cases.append(_in_group(run, hardware, max(2, nodes)))
     yield Topic.TIME.summary(f"Time for the whole job: about {'; '.join(cases)}")
+    if run.model.published:
+        yield Topic.TIME.summary("The model's download comes on top of that")
     if not (compute.is_cpu or choices.tflops):
         yield Topic.TIME.detail(
             "The GPU's speed is an estimate; on a machine with it, `murmura plan` measures it"
@@ -53,6 +56,8 @@ def duration_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator
         )
     if nodes <= 1 and info.shares_work(run):
         yield from _second_machine_advice(run, hardware, found)
+    if info.stages(run) > 1:
+        yield from _replica_warning(run, hardware, nodes)
     if not choices.hours:
         yield from _long_job_warning(run, hardware, nodes, is_cpu=compute.is_cpu)
 
@@ -101,6 +106,15 @@ def _second_machine_helps(run: RunSpec, hardware: Hardware) -> bool:
     alone = plan_for(run, hardware, 1)
     shared_s = job_seconds(run, alone.seconds / plan_for(run, hardware, 2).gain, 2, hardware)
     return alone.job_seconds >= _HELPFUL_GAIN * shared_s
+
+
+def _replica_warning(run: RunSpec, hardware: Hardware, nodes: int) -> Iterator[Note]:
+    planned_s, joined_s = (whole_job_seconds(run, hardware, n) for n in (nodes, nodes + 1))
+    if joined_s >= _HARMFUL_DELAY * planned_s:
+        yield Topic.MEMBERS.warning(
+            f"with {hardware.link}, one more machine would lengthen the job to about"
+            f" {duration(joined_s)}, because a stage's replicas exchange its gradient in every step"
+        )
 
 
 def _long_job_warning(

@@ -32,6 +32,7 @@ _STORED_BYTES: Final = 2
 def adapted_to_link(draft: Draft, choices: Choices, found: Findings, say: Say) -> Draft:
     """Return the draft with the settings that suit a stated bandwidth."""
     if choices.stages > 1:
+        draft = _with_packable_batch(draft, choices, found)
         if choices.upload:
             draft = with_activations(draft, choices, found, say)
         elif _has_slow_activations(draft.run(), choices, found):
@@ -153,6 +154,20 @@ def with_packing(draft: Draft, choices: Choices, found: Findings, say: Say) -> D
         "packed": Commented(True, "a microbatch's samples are joined, without padding"),
     }
     return draft.with_keys(run.mode, keys)
+
+
+def _with_packable_batch(draft: Draft, choices: Choices, found: Findings) -> Draft:
+    """Packed microbatches are of equal size, so a batch such as 19 needs one more sample."""
+
+    def is_packed(option: Draft) -> bool:
+        return pipeline_of(_packed(option.run(), choices, found)).samples > 1
+
+    if choices.batch or is_packed(draft):
+        return draft
+    batch = draft.run().training.batch + 1
+    keys = {"batch": Commented(batch, "sequences per step, a multiple of the microbatches")}
+    larger = draft.with_keys("training", keys).with_keys("pipeline", {"microbatches": batch})
+    return larger if is_packed(larger) else draft
 
 
 def _packed(run: RunSpec, choices: Choices, found: Findings) -> RunSpec:

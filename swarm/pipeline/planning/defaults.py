@@ -24,7 +24,7 @@ def _table(work: Workload) -> Table:
     replicas = work.members // work.stages
     activations = Commented("int8", 'a quarter of the traffic of "exact"; "int4" halves it again')
     return {
-        "stages": Commented(work.stages, "minimum number of nodes; more nodes increase throughput"),
+        "stages": Commented(work.stages, "minimum number of nodes; further ones become replicas"),
         "layers": None,  # `murmura new` sets these two when it fits the model in memory
         "weights_sha256": None,
         "speeds": Commented(work.stage_speeds or None, "of the stages' machines"),

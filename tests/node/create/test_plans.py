@@ -203,6 +203,23 @@ def test_a_pipeline_packs_as_many_rows_as_its_cards_and_links_repay():
     assert not plan(FAQ, MACHINES["4090"], stages=2).run.table.packed  # it rehearses
 
 
+def home_pipeline(rows, mbit_s, **options):
+    job = replace(JOBS["1B mixture, 5,000 instructions"], rows=rows)
+    return plan(job, MACHINES["3060"], stages=3, rank=16, upload=mbit_s * 1e6 / 8, **options)
+
+
+def test_packing_does_not_depend_on_the_divisors_of_the_usual_batch():
+    runs = [home_pipeline(rows, 1000).run for rows in range(1500, 2300, 100)]
+    assert len({run.training.batch for run in runs}) > 3
+    assert all(pipeline_of(run).samples > 1 for run in runs)
+    assert home_pipeline(2000, 1000, batch=19).run.training.batch == 19
+
+
+@pytest.mark.parametrize(("mbit_s", "warns"), [(20, True), (10_000, False)])
+def test_a_replica_that_would_slow_the_pipeline_draws_a_warning(mbit_s, warns):
+    assert ("one more machine" in warnings(home_pipeline(2000, mbit_s), Topic.MEMBERS)) == warns
+
+
 def test_a_mixture_is_forecast_by_the_weights_that_it_reads():
     run = plan(MIXTURE, MACHINES["3060"], stages=3).run
     card = card_named("3060")

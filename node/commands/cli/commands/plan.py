@@ -219,7 +219,8 @@ def _lines(
     planned: Planned, run: RunSpec, nodes: int, upload: float, hardware: Hardware | None
 ) -> Iterator[str]:
     """Yield the table of modes, and the advice that follows from it."""
-    yield f"{nodes} such machines, each with {upload * 8 / 1e6:g} Mbit/s upload bandwidth:"
+    machines = f"{nodes} such machines, each" if nodes > 1 else "One such machine,"
+    yield f"{machines} with {upload * 8 / 1e6:g} Mbit/s upload bandwidth:"
     yield f"{'':<12}{'samples/s':>12}{'throughput':>11}{'speedup':>9}{'total time':>16}{'memory':>11}{'upload/day':>13}"
     for row in planned.plans:
         memory = f"{row.memory_bytes / 2**20:,.0f} MB" if row.memory_bytes else "?"
@@ -255,7 +256,8 @@ def _lines(
             yield f"A further machine joins in about {duration(row.join_seconds)}."
     yield from caveats(run)
     yield from (f"Not compared with the mode {reason}" for reason in planned.impossible)
-    yield from _recommendation(planned, run)
+    if nodes > 1:
+        yield from _recommendation(planned, run)
     if planned.scaling:
         yield from _scaling_lines(planned, run, hardware)
 
