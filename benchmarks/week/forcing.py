@@ -58,7 +58,7 @@ class Forcing:
             self.reset()
         judge = next((node for node in members if is_disputed(node) and node is not faulty), None)
         node = judge or (_addressee(members) if has_lost_disk else None)
-        node = node or _addressee(list(filter(self._awaits_lost_host, members)))
+        node = node or _addressee(list(filter(self.awaits_lost_host, members)))
         if node is None:
             self._asked_s = None
         elif self._asked_s is None:
@@ -70,12 +70,12 @@ class Forcing:
             text = f"after `{_COMMAND}`, {node} still waits for {node.progress.waiting_for}"
             self._findings.fail("failed_failovers", text)
 
-    def _awaits_lost_host(self, node: Node) -> bool:
+    def awaits_lost_host(self, node: Node) -> bool:
         holders = _HOLDERS.search(node.progress.waiting_for or "")
         return holders is not None and not self.lost_hosts.isdisjoint(holders[1].split(", "))
 
     async def _force(self, node: Node) -> None:
-        if self._awaits_lost_host(node):
+        if self.awaits_lost_host(node):
             self.lost_hosts.clear()
         self._forced_s = trio.current_time()
         self._findings.note("forced", f"{node} waits for {node.progress.waiting_for}")

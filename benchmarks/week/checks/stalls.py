@@ -55,13 +55,14 @@ def _of_split_model(group: Group, node: Node, run: RunSpec) -> dict[Exemption, o
     is_incomplete = side != group.members or group.has_lost_disk
     blamed = {peer for each in side if (faults := faults_of(each)) for peer in faults.blamed(each)}
     hosts = [n for each in side for n in each.with_further if str(n.peer_id) not in blamed]
+    deprived = side if is_incomplete else filter(group.forcing.awaits_lost_host, side)
     return {
         Exemption.EXCLUSION: group.to_undo,
         Exemption.FULL_DISK: any(map(group.is_full, side)),
         Exemption.UNDECIDED_ACCUSATION: any(map(is_disputed, side)),
         Exemption.TOO_FEW_HOSTS: len(hosts) < _hosts_needed(run),
         Exemption.PART_UNAVAILABLE: is_incomplete and _lacks_part(side, run),
-        Exemption.AWAITS_FORCE: is_incomplete and any(map(asks_for_force, side)),
+        Exemption.AWAITS_FORCE: any(map(asks_for_force, deprived)),
     }
 
 
