@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import os
 import sys
 from collections.abc import Iterable
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing.queues import SimpleQueue
 
 _NEEDS_LINUX = "this benchmark pins processes to cores, which needs Linux"
 
@@ -22,3 +25,21 @@ def pin(cores: Iterable[int]) -> None:
         os.sched_setaffinity(0, cores)
     else:
         raise SystemExit(_NEEDS_LINUX)
+
+
+def simulation_pool(workers: int) -> ProcessPoolExecutor:
+    """Return a pool whose workers each keep to one core, if there is a worker for every core.
+
+    The threads of a simulated world take turns. If they may change cores, they wait behind those of
+    another world while their own core is idle.
+    """
+    if sys.platform != "linux" or workers != len(allowed_cores()):
+        return ProcessPoolExecutor(workers)
+    free: SimpleQueue[int] = multiprocessing.SimpleQueue()
+    for core in allowed_cores():
+        free.put(core)
+    return ProcessPoolExecutor(workers, initializer=_take_core, initargs=(free,))
+
+
+def _take_core(free: SimpleQueue[int]) -> None:
+    pin([free.get()])

@@ -7,13 +7,13 @@ import json
 import sys
 import tempfile
 import time
-from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 import torch
 
+from benchmarks.affinity import simulation_pool
 from benchmarks.bounds import outside
 from murmura.node.machine.host.limits import processor
 from murmura.swarm.runtime.system.calls import usable_cores
@@ -58,7 +58,7 @@ def _measure(seed: int, work: Path) -> tuple[dict[str, Any], dict[str, Any]]:
     torch.set_num_threads(1)  # the simulations are forked
     for mode in ("pipeline", "moe"):
         (work / mode).mkdir(parents=True)
-    with ProcessPoolExecutor(usable_cores()) as pool:
+    with simulation_pool(usable_cores()) as pool:
         moe = pool.submit(split_moe.measure, seed, work / "moe")
         inputs = split_pipeline.prepare(seed, work / "pipeline")
         play = partial(split_pipeline.play_case, inputs=inputs, seed=seed)

@@ -13,7 +13,6 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Sequence
-from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -21,6 +20,7 @@ from typing import Any
 if __name__ == "__main__" and sys.flags.hash_randomization:  # sets must have the same order
     os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
 
+from benchmarks.affinity import simulation_pool
 from benchmarks.week.checks.quality import compare_models, reference_of
 from benchmarks.week.exemptions import Exemption
 from benchmarks.week.findings import FAILURES, Findings
@@ -80,7 +80,7 @@ def _play_all(
     exemptions = Counter[Exemption]()
     failed = {}
     load_modules()
-    with ProcessPoolExecutor(jobs) as pool:
+    with simulation_pool(jobs) as pool:
         kinds = sorted({plan_of(seed).kind for seed in seeds})
         references = {kind: pool.submit(reference_of, kind) for kind in kinds if compares}
         for seed, findings in zip(seeds, pool.map(partial(_play, logs), seeds), strict=True):
