@@ -101,3 +101,13 @@ def test_the_plan_is_for_the_expected_members_and_names_a_full_group(text, tmp_p
     printed = capsys.readouterr().out
     assert "200 such machines" in printed
     assert "More than 64 machines stop helping: the group is full" in printed
+
+
+def test_a_plan_for_one_machine_compares_it_with_no_group(text, tmp_path, capsys):
+    path = tmp_path / "run.toml"
+    path.write_text(run_file_for(text, tokens=10**9))
+    assert cli(["plan", str(path), "--tokens-per-second", "20k", "--nodes", "1"]) == 0
+    printed = capsys.readouterr().out
+    assert "One such machine, with" in printed
+    assert "Recommended" not in printed
+    assert "would be faster" not in printed

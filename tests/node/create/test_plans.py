@@ -8,7 +8,9 @@ import pytest
 
 from murmura.node.commands.cli import lending
 from murmura.node.commands.cli.commands import train
+from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.digest import digest
+from murmura.node.commands.create.job_time import duration_advice
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.forecast.cards import card_named
@@ -218,6 +220,15 @@ def test_packing_does_not_depend_on_the_divisors_of_the_usual_batch():
 @pytest.mark.parametrize(("mbit_s", "warns"), [(20, True), (10_000, False)])
 def test_a_replica_that_would_slow_the_pipeline_draws_a_warning(mbit_s, warns):
     assert ("one more machine" in warnings(home_pipeline(2000, mbit_s), Topic.MEMBERS)) == warns
+
+
+def test_the_forecast_for_a_model_on_the_hub_says_that_it_omits_the_download():
+    planned = plan(LARGE, MACHINES["4090"])
+    on_hub = replace(planned.model, hub=LARGE.model, revision="0" * 40)
+    found = LARGE.findings(MACHINES["4090"])
+    for model, downloads in ((planned.model, False), (on_hub, True)):
+        notes = duration_advice(replace(planned.run, model=model), Choices(), found)
+        assert any("download" in note for note in notes) == downloads
 
 
 def test_a_mixture_is_forecast_by_the_weights_that_it_reads():

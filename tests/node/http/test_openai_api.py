@@ -3,7 +3,6 @@
 import json
 import socket
 import threading
-import time
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection
 
@@ -13,7 +12,7 @@ import pytest
 from murmura.node.http.completions.scheduler import Scheduler
 from murmura.node.http.listener import CONNECTIONS_MAX
 from testkit.node.serving.server import served
-from testkit.patience import PATIENCE_S
+from testkit.patience import PATIENCE_S, until
 from tests.node.serving.scripted import ANSWER, Scripted
 
 pytestmark = pytest.mark.filterwarnings("ignore:deprecated$")  # the client's `completions`
@@ -49,13 +48,6 @@ def client(script, scheduler):
 
 def refused(kind, detail):
     return pytest.raises(kind, check=lambda error: detail in str(error.body))
-
-
-def until(condition):
-    deadline = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 def connect(client):
@@ -196,7 +188,8 @@ def test_a_disconnect_frees_the_cache(client, script, stream):
     script.answer, script.tokens = b"a" * 16_000, threading.Semaphore(2)
     with post(client, b'{"prompt": "", "max_tokens": 16000, "stream": %s}' % stream):
         until(lambda: script.open)
-    until(lambda: script.tokens.release() or not script.open)  # too few permits to finish
+    # Too few permits to finish.
+    until(lambda: script.tokens.release() or not script.open, every_s=0.02)
 
 
 def test_idle_connections_do_not_displace_an_answer(client, script):
