@@ -20,6 +20,7 @@ import transformers
 import trio
 
 import murmura
+from murmura.node.daemon.monitoring import status as node_status
 from murmura.node.stored.forecast import cpu_speed
 from testkit.fakes.host import MemoryNetwork
 from testkit.world.disk import Disks
@@ -143,6 +144,8 @@ def _enter(folder: Path) -> None:
     for name, value in _SMALL_SCALE.items():
         mock.patch(name, value).start()
     mock.patch.object(cpu_speed, "core_flops", return_value=_CORE_FLOPS).start()
+    # All nodes share this process's descriptors, and counting them for each status is slow.
+    mock.patch.object(node_status, "descriptors_open", return_value=0).start()
 
 
 def _describe(node: Node) -> str:

@@ -63,6 +63,7 @@ class Recording:
     async def _sample(self) -> None:
         participation = self._participation
         amendments = self._machine.services.status(only="amendments").get("amendments", {})
+        origin = participation.run.origin
         seen = Observation(
             progress=participation.progress(),
             time=self._machine.clock.unix_s(),
@@ -70,8 +71,8 @@ class Recording:
             batch=participation.run.training.batch,
             validations=participation.checkpoints.best.history.entries,
             amendments=amendments.get("applied", ()),
-            phase=participation.run.origin.number,
-            first_step=participation.run.origin.step,
+            phase=origin.number,
+            first_step=origin.step,
         )
         new = observe(participation.timeline, seen)
         if any(record.kind == "rewind" for record in new):
