@@ -18,6 +18,13 @@ async def extend(scene: Scene) -> None:
     await amend(scene.group.rng.choice(("--steps +8", "--tokens +500", "--passes +0.04")), scene)
 
 
+async def halve_rate(scene: Scene) -> None:
+    """A fixed rate would be far too low for some optimizers, and their runs would hardly learn."""
+    if (run := run_of(scene.group.owner, newest=True)) is None:
+        raise InapplicableError
+    await amend(f"--lr {run.optimizer.lr / 2:g} --steps +4", scene)
+
+
 async def replace_data(scene: Scene) -> None:
     text = write_text(scene.group.owner.files / "more.txt", member=9, paragraphs=200)
     await amend(f"--data {text} --steps +8", scene)

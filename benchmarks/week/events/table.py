@@ -72,7 +72,7 @@ EVENTS: Final = {
     "correct_data": Event(members.correct_data, weight=3, modes=_ROUTED),
     "restore_backup": Event(members.restore_backup, weight=3, modes=_ROUTED),
     "extend": Event(owner.extend, ("amend --steps", "amend --tokens", "amend --passes"), weight=2),
-    "change_rate": Event(partial(owner.amend, "--lr 0.001 --steps +4"), ("amend --lr",)),
+    "change_rate": Event(owner.halve_rate, ("amend --lr",)),
     "replace_data": Event(owner.replace_data, ("amend --data",), data="text"),
     "rewind": Event(
         partial(owner.amend, "--rewind best --steps +4"),
