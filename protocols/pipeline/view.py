@@ -329,9 +329,13 @@ def began_with(before: Record, term: int, step: int) -> tuple[Beginning, ...]:
     return (*kept, Beginning(term, step))[-BEGAN_MAX:]
 
 
-def term_of_step(newest: Record) -> int:
-    """Return the term that committed a record's step. Later terms have only resumed from it."""
-    return max((term.epoch for term in newest.began if term.step < newest.step), default=0)
+def term_of_step(newest: Record, step: int | None = None) -> int:
+    """Return the term that committed a record's step, or an earlier step of its history.
+
+    Later terms have only resumed from it.
+    """
+    step = newest.step if step is None else step
+    return max((term.epoch for term in newest.began if term.step < step), default=0)
 
 
 def is_overtaken(newest: Record, term: int, step: int) -> bool:

@@ -748,10 +748,14 @@ class PipelineMode:
 
     def _facts(self, version: int) -> PartFacts:
         """Return a checkpoint's metadata. It includes the record that committed the step, which identifies the history."""
-        record = self._steps_lately.get(version)
-        if record is None:
-            return PartFacts(epoch=self._last.epoch if self._last is not None else 0)
-        return facts_of(record)
+        if (record := self._steps_lately.get(version)) is not None:
+            return facts_of(record)
+        if self._last is None:
+            return PartFacts(epoch=0)
+        if version <= self._run.first_step:  # no term has committed it
+            return PartFacts(epoch=self._last.epoch)
+        # This node has joined since. Only stages that name the same term form a model.
+        return PartFacts(epoch=term_of_step(self._last, version))
 
     async def _prepare_data(self, peer: PipelinePeer, client: GenerationClient) -> None:
         """Read the data and start training. Without data, this node still hosts its stage."""

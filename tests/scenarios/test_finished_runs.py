@@ -127,6 +127,28 @@ def test_a_host_that_joins_a_finished_pipeline_stores_its_stage():
     play(scenario)
 
 
+def test_a_host_that_joins_in_a_later_term_than_the_last_step_exports_the_model():
+    async def scenario(world):
+        run = short_run(world, WITHOUT_COPIES)
+        nodes = owner, _ = await run.start(a="--stage 0", b="--stage 1")
+        await world.until(lambda: all(node.progress.finished for node in nodes))
+        await owner.output(f"export {owner.files}/model")
+        for node in nodes:
+            await node.kill()
+        for node in nodes:
+            node.start()
+        await world.until(lambda: any("term 1 started" in line for line in owner.log))
+        await run.join(late := world.node("c"), owner, "--stage 1")
+        await world.until(lambda: late.progress.finished)
+        await trio.sleep(30)
+        for node in (*nodes, late):
+            await node.kill()
+        await late.output(f"export {late.files}/model --also a")
+        assert weights(late.files / "model") == weights(owner.files / "model")
+
+    play(scenario)
+
+
 def test_a_newcomer_says_how_a_finished_pipeline_without_a_quorum_admits_it():
     async def scenario(world):
         run = short_run(world, PIPELINE)
