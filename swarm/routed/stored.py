@@ -17,6 +17,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.routed.card import Card, by_name
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.inputs.kinds.models.registry import model_kind
+from murmura.swarm.inputs.model_files.folder import check_download
 from murmura.swarm.routed.store import ExpertStore
 
 if TYPE_CHECKING:
@@ -58,7 +59,11 @@ class StoredExperts:
     def format(self) -> PayloadFormat:
         from murmura.swarm.routed.payload import PayloadFormat
 
-        return self._form or PayloadFormat(self.run)
+        if self._form is not None:
+            return self._form
+        spec = self.run.model.require(HuggingFaceSpec)
+        check_download(Path(spec.folder), spec.sha256, spec.files)
+        return PayloadFormat(self.run)
 
     def experts(self) -> list[Expert]:
         """Return the current experts, and read only the files that are new since the last call."""
