@@ -11,6 +11,7 @@ from murmura.moe.planning.timing import estimate, sample_rate
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.data import TextSpec
+from murmura.protocols.shown import counted
 from murmura.protocols.status.moe import MoeSection
 from murmura.swarm.mode_info import FORMAT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.runtime.units import Unit
@@ -52,7 +53,7 @@ def waits_for(section: MoeSection) -> str:
     """Describe what a draining node waits for."""
     hosted = section.get("experts_hosted")
     fate = "stored" if section.get("peers") == 1 else "handed over"
-    return f"{hosted} experts are still to be {fate}" if hosted else ""
+    return f"{counted(hosted, 'expert')} still to be {fate}" if hosted else ""
 
 
 def _percentiles(what: str, text: str) -> tuple[Metric, ...]:

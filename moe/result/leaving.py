@@ -132,7 +132,10 @@ class Leaving:
         def judge() -> str:
             is_hosted = uid in self._placing.core.own
             here = self._snapshots.age_of(uid)
-            return judge_deposit(sender, offer, here, memory, is_hosted=is_hosted)
+            has_result = self._ending.model is not None
+            return judge_deposit(
+                sender, offer, here, memory, is_hosted=is_hosted, has_result=has_result
+            )
 
         if judge() == "fetch":
             try:

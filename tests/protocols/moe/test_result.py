@@ -109,3 +109,22 @@ def test_a_deposit_of_an_unseen_host_replaces_nothing(sender, generation, here, 
     memory = Memory(hosts={SECOND: NEXT}, missing_since_s=0.0)
     deposit = offer(5, host=NEXT, generation=generation)
     assert judge_deposit(sender, deposit, here, memory, is_hosted=False) == verdict
+
+
+@pytest.mark.parametrize(
+    ("sender", "version", "has_result", "verdict"),
+    [
+        (NEXT, 4, False, "refuse"),
+        (NEXT, 5, False, "kept"),
+        (NEXT, 4, True, "kept"),
+        (OTHER, 4, False, "kept"),
+    ],
+)
+def test_a_successor_that_is_behind_does_not_claim_to_have_a_superseded_hosts_state(
+    sender, version, has_result, verdict
+):
+    memory = Memory(hosts={SECOND: NEXT, STALE: ME})
+    deposit = offer(5, host=NEXT, generation=SECOND)
+    here = STALE, version
+    found = judge_deposit(sender, deposit, here, memory, is_hosted=True, has_result=has_result)
+    assert found == verdict
