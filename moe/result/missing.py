@@ -54,6 +54,10 @@ class MissingExperts:
         await self.publish()
 
     async def run(self, on_given_up: Callable[[], object]) -> None:
+        """Start it once the snapshots on this node's disk have been read."""
+        for offer in self._placing.snapshots.kept.values():
+            if offer.host == self._context.me:  # no other member may know how far it had come
+                self.host_left(offer)
         while True:
             await trio.sleep(LOOK_S)
             await self.update()

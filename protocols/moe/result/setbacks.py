@@ -94,5 +94,7 @@ def named_experts(uids: Iterable[object]) -> str:
 
 def _loss_of(setbacks: list[Setback]) -> str:
     if steps := max(setback.steps_lost or 0 for setback in setbacks):
-        return f"lost up to {counted(steps, 'step')} of training"
+        is_known = all(setback.steps_lost is not None for setback in setbacks)
+        rest = "" if is_known else "; some may have lost later steps too"
+        return f"lost up to {counted(steps, 'step')} of training{rest}"
     return "lost all earlier training" if setbacks[0].is_reset else "may have lost later steps"

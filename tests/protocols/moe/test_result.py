@@ -87,6 +87,12 @@ def test_the_last_version_of_a_host_that_left_decides_whether_steps_were_lost(or
     assert [entry.steps_lost for entry in setbacks.entries] == [left_at - 5]
 
 
+def test_a_loss_of_known_size_does_not_hide_one_of_unknown_size():
+    known = replace(ADOPTED, uid="ffn0.2", reached=8)
+    assert warnings_of([known])[0].endswith("lost up to 3 steps of training")
+    assert warnings_of([known, ADOPTED])[0].endswith("some may have lost later steps too")
+
+
 def test_only_a_loss_after_the_last_step_makes_a_lesser_model():
     assert not flaw_of([replace(ADOPTED, is_reset=True)])
     assert "ffn0.1" in flaw_of([replace(ADOPTED, is_late=True)])
