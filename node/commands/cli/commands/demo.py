@@ -3,11 +3,20 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Literal
+from typing import Final, Literal
 
 import click
 
 from murmura.node.commands.cli.options import json_option
+
+_PLANTS: Final = {
+    "double-count": "pipeline",
+    "no-correction": "gossip",
+    "weak-outer-step": "collective",
+    "no-backups": "moe",
+}
+"""Injected bug -> the mode whose demo must detect it."""
+_SLOWS_LEARNING: Final = ("no-correction", "weak-outer-step")
 
 
 @click.command()
@@ -35,8 +44,10 @@ from murmura.node.commands.cli.options import json_option
 )
 @click.option(
     "--plant",
-    type=click.Choice(["double-count"]),
-    help="Inject a bug: one node counts a microbatch twice. The demo must detect it and fail.",
+    type=click.Choice(list(_PLANTS)),
+    help="Inject a bug, which the demo must detect and fail on. They belong to the modes in turn:"
+    " a microbatch counts twice, averages lack the variance correction, outer steps are a tenth"
+    " of their size, or experts have no backups.",
 )
 @click.option(
     "--power-loss",
@@ -82,6 +93,12 @@ def command(
 
     moe: no expert is lost with its host, and the loss stays close to that of an undisturbed run.
     """
+    if plant and mode != _PLANTS[plant]:
+        raise click.UsageError(f"--plant {plant} requires --mode {_PLANTS[plant]}")
+    if steps and plant in _SLOWS_LEARNING:
+        raise click.UsageError(
+            f"--plant {plant} cannot be combined with --steps, which turns off the bounds on learning"
+        )
     if power_loss and (mode != "pipeline" or plant):
         raise click.UsageError(
             "--power-loss requires --mode pipeline and cannot be combined with --plant"

@@ -20,7 +20,6 @@ from murmura.node.commands.demo.scenarios.collective.plan import PEERS, STEPS, m
 from murmura.node.commands.demo.screen import Screen
 from murmura.node.commands.demo.story import join_late, kill_last, start_nodes, until_all_train
 from murmura.node.commands.demo.watching import Watch
-from murmura.node.errors import NodeError
 
 REFERENCE: Final = "murmura.node.commands.demo.scenarios.collective.reference_process"
 _LATE: Final = f"n{PEERS + 1}"
@@ -29,10 +28,10 @@ _LATE: Final = f"n{PEERS + 1}"
 class CollectiveDemo(Scenario[CollectiveCluster, dict[str, Any], CollectiveFigures]):
     def __init__(self, options: Options, folder: Path, screen: Screen) -> None:
         super().__init__(options, folder, screen)
-        if options.plant:
-            raise NodeError("the collective demo does not support injected bugs")
         self.steps = options.steps or STEPS
-        self.plan = make_plan(self.run_file, data=options.data, steps=self.steps)
+        self.plan = make_plan(
+            self.run_file, data=options.data, steps=self.steps, planted=bool(options.plant)
+        )
 
     def swarms(self) -> Iterator[Swarm[CollectiveCluster]]:
         yield Swarm(

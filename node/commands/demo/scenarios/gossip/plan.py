@@ -15,9 +15,10 @@ BATCH_EVERY_S: Final = 0.1
 """A batch takes only 1 ms. At this pace, eight nodes on two cores can push after every batch."""
 
 
-def make_plan(run_file: Path, *, steps: int) -> Plan:
-    """Write the run file. Events are scheduled by mean batch count."""
-    return write_plan(run_file, run_text(steps), kill_at=steps * 9 // 20, join_at=steps // 2)
+def make_plan(run_file: Path, *, steps: int, planted: bool = False) -> Plan:
+    """Write the run file, with events by mean batch count. `planted` turns off the correction."""
+    text = run_text(steps) + ("correct = false\n" if planted else "")
+    return write_plan(run_file, text, kill_at=steps * 9 // 20, join_at=steps // 2)
 
 
 def run_text(steps: int) -> str:

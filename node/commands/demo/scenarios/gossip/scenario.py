@@ -28,12 +28,10 @@ _LATE: Final = f"n{PEERS + 1}"
 class GossipDemo(Scenario[GossipCluster, dict[str, Any], GossipFigures]):
     def __init__(self, options: Options, folder: Path, screen: Screen) -> None:
         super().__init__(options, folder, screen)
-        if options.data or options.plant:
-            raise NodeError(
-                "the gossip demo trains on the digits, and does not support injected bugs"
-            )
+        if options.data:
+            raise NodeError("the gossip demo trains on the digits, and does not take --data")
         self.steps = options.steps or STEPS
-        self.plan = make_plan(self.run_file, steps=self.steps)
+        self.plan = make_plan(self.run_file, steps=self.steps, planted=bool(options.plant))
         self.kill = Fault(self.plan.kill_at, _kill)
         self.join = Fault(self.plan.join_at, _join)
         self.course: list[tuple[float, float]] = []

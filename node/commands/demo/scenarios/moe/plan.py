@@ -14,10 +14,13 @@ GRID: Final = (4, 4)
 LAYERS: Final = 2
 
 
-def make_plan(run_file: Path, *, data: str, steps: int) -> Plan:
-    """Write the run file, with events by mean batch count. Raises NodeError if the text is missing."""
+def make_plan(run_file: Path, *, data: str, steps: int, planted: bool = False) -> Plan:
+    """Write the run file, with events by mean batch count. `planted` turns off the backups.
+
+    Raises NodeError if the text is missing.
+    """
     table, _ = text_table(data)
-    text = _run_text(table, steps)
+    text = _run_text(table, steps) + ("keepers = 0\n" if planted else "")
     return write_plan(run_file, text, kill_at=steps // 2, join_at=steps * 3 // 5)
 
 

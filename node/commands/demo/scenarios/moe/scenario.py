@@ -17,7 +17,6 @@ from murmura.node.commands.demo.scenarios.moe.plan import NODES, STEPS, make_pla
 from murmura.node.commands.demo.screen import Screen
 from murmura.node.commands.demo.story import join_late, kill_last, start_nodes, until_all_train
 from murmura.node.commands.demo.watching import Watch
-from murmura.node.errors import NodeError
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec
 
@@ -28,10 +27,10 @@ _LATE: Final = f"n{NODES + 1}"
 class MoeDemo(Scenario[MoeCluster, dict[str, Any], MoeFigures]):
     def __init__(self, options: Options, folder: Path, screen: Screen) -> None:
         super().__init__(options, folder, screen)
-        if options.plant:
-            raise NodeError("the moe demo does not support injected bugs")
         self.steps = options.steps or STEPS
-        self.plan = make_plan(self.run_file, data=options.data, steps=self.steps)
+        self.plan = make_plan(
+            self.run_file, data=options.data, steps=self.steps, planted=bool(options.plant)
+        )
         layers = self.plan.run.model.require(ByteTransformerSpec).layers
         self._experts = len(list(self.plan.run.settings(MoeSpec).uids(layers)))
 
