@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 import sys
 import time
 from collections.abc import Mapping, Sequence
@@ -32,10 +33,16 @@ class Verdict:
 def outside(
     result: Mapping[str, Any], at_least: Mapping[str, float], at_most: Mapping[str, float]
 ) -> list[str]:
-    """Return a sentence for each figure that misses its bound, as NaN does."""
-    over = [f"{k} is {result[k]}, above {v:g}" for k, v in at_most.items() if not result[k] <= v]
-    under = [f"{k} is {result[k]}, below {v:g}" for k, v in at_least.items() if not result[k] >= v]
+    """Return a sentence for each figure that misses its bound, as NaN and None do."""
+    found = {k: math.nan if result[k] is None else result[k] for k in (*at_least, *at_most)}
+    over = [f"{k} is {result[k]}, above {v:g}" for k, v in at_most.items() if not found[k] <= v]
+    under = [f"{k} is {result[k]}, below {v:g}" for k, v in at_least.items() if not found[k] >= v]
     return over + under
+
+
+def figure_names(sentences: Sequence[str]) -> list[str]:
+    """Return the figure that each sentence of `outside` is about."""
+    return [sentence.partition(" is ")[0] for sentence in sentences]
 
 
 def measured_outside(
@@ -65,15 +72,31 @@ def judge(
     return Verdict(missed, measured_outside(result, floors, ceilings))
 
 
-def report_and_exit(found: Mapping[str, Any], verdict: Verdict, started_s: float) -> NoReturn:
-    """Print the figures as one JSON object, and exit with 1 if the verdict has a failure."""
-    result = {key: float(f"{v:.4g}") if isinstance(v, float) else v for key, v in found.items()}
-    result |= {
-        "seconds": round(time.monotonic() - started_s),
-        "missed_goals": verdict.missed_goals,
-        "ok": not verdict.failures,
-    }
-    print(json.dumps(result | processor()))
+def judge_all(
+    result: Mapping[str, Any],
+    at_least: Mapping[str, float],
+    at_most: Mapping[str, float],
+    records: Mapping[str, Record] = MappingProxyType({}),
+) -> Verdict:
+    """Like `judge`, but a figure that was not measured fails."""
+    return judge({**dict.fromkeys((*at_least, *at_most)), **result}, at_least, at_most, records)
+
+
+def exit_status(verdict: Verdict) -> int:
+    """Print the failures on stderr, and return 1 if there is one."""
     for line in verdict.failures:
         print(line, file=sys.stderr)
-    sys.exit(1 if verdict.failures else 0)
+    return 1 if verdict.failures else 0
+
+
+def print_report(result: Mapping[str, Any], verdict: Verdict, *, indent: int | None = None) -> int:
+    """Print the result and the verdict as one JSON object, and return the exit status."""
+    judged = {"missed_goals": verdict.missed_goals, "ok": not verdict.failures}
+    print(json.dumps({**result, **judged, **processor()}, indent=indent), flush=True)
+    return exit_status(verdict)
+
+
+def report_and_exit(found: Mapping[str, Any], verdict: Verdict, started_s: float) -> NoReturn:
+    """Report the figures with four digits and the duration, and exit with 1 on a failure."""
+    result = {key: float(f"{v:.4g}") if isinstance(v, float) else v for key, v in found.items()}
+    sys.exit(print_report(result | {"seconds": round(time.monotonic() - started_s)}, verdict))

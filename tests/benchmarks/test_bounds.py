@@ -3,13 +3,21 @@
 import importlib
 import json
 import math
+import re
 import time
+from pathlib import Path
 
 import pytest
 
-from benchmarks.bounds import Record, judge, report_and_exit
+from benchmarks.bounds import Record, figure_names, judge, judge_all, print_report, report_and_exit
 
 GOAL = 10
+ROOT = Path(__file__).parents[2]
+WITH_RECORDS = sorted(
+    ".".join(path.relative_to(ROOT).with_suffix("").parts)
+    for path in (ROOT / "benchmarks").rglob("*.py")
+    if re.search(r"\bRecord\(.*noise=", path.read_text())
+)
 
 
 @pytest.mark.parametrize("sign", [1, -1], ids=["at least", "at most"])
@@ -45,12 +53,34 @@ def test_the_report_lists_a_missed_goal_and_exits_with_1_on_a_regression(measure
     assert (ended.value.code, report["ok"]) == (code, not code)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "name", ["gpu_cost", "home_pipeline", "job", "mixtures", "papers", "published"]
-)
-def test_every_record_has_a_goal(name):
-    """Otherwise nothing would be compared with it."""
-    tables = vars(importlib.import_module(f"benchmarks.{name}.__main__"))
-    goals = [table for key, table in tables.items() if key.endswith(("AT_LEAST", "AT_MOST"))]
-    assert set(tables["RECORDS"]) <= set().union(*goals)
+def test_a_figure_that_is_none_or_required_but_absent_fails():
+    result = {"good": 1, "none": None}
+    at_least, at_most = {"good": 0, "none": 0}, {"absent": 0}
+    assert figure_names(judge(result, at_least, at_most).failures) == ["none"]
+    assert figure_names(judge_all(result, at_least, at_most).failures) == ["absent", "none"]
+
+
+def test_a_printed_report_keeps_its_digits_and_names_failures_on_stderr(capsys):
+    result = {"figure": 1.2345678}
+    assert print_report(result, judge(result, {"figure": GOAL}, {})) == 1
+    printed = capsys.readouterr()
+    assert json.loads(printed.out)["figure"] == 1.2345678
+    assert printed.err == "figure is 1.2345678, below 10\n"
+
+
+@pytest.mark.parametrize("module", WITH_RECORDS)
+def test_every_record_has_a_goal_and_passes_while_a_worse_result_fails(module):
+    """Without a goal, nothing would be compared with it."""
+    tables = vars(importlib.import_module(module))
+
+    def merged(suffix):
+        return {k: v for name in tables if name.endswith(suffix) for k, v in tables[name].items()}
+
+    at_least, at_most, records = map(merged, ("AT_LEAST", "AT_MOST", "RECORDS"))
+    assert records
+    assert set(records) <= {*at_least, *at_most}
+    for key, record in records.items():
+        assert record.noise > 0
+        assert not judge({key: record.value}, at_least, at_most, records).failures
+        worse = record.value + 1.01 * record.noise * (-1 if key in at_least else 1)
+        assert judge({key: worse}, at_least, at_most, records).failures
