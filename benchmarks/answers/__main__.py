@@ -6,7 +6,6 @@ their exports. docs/results.md describes the method. Needs the extra `huggingfac
 
 from __future__ import annotations
 
-import json
 import math
 import sys
 import tempfile
@@ -21,9 +20,8 @@ import click
 
 from benchmarks.answers.daemons import Tuned, tune
 from benchmarks.answers.faqs import FAQS, Fact, facts_of, write_table
-from benchmarks.bounds import measured_outside
+from benchmarks.bounds import Record, judge, print_report
 from benchmarks.own_data.daemons import murmura
-from benchmarks.workers import processor
 from murmura.node.commands.create.fine_tuning import FACT_PASSES
 from murmura.protocols.run import run_from_plain
 from murmura.swarm.runtime.hosting.threads import load_torch
@@ -39,13 +37,20 @@ AT_LEAST: Final = {
     "reworded_gain_standard_errors": -2.0,
 }
 AT_MOST: Final = {"eval_disagreement": 0.05, "rehearsal_time_ratio": 1.6}
+RECORDS: Final = {"general_kept": Record(64 / 74, noise=0.06)}
+"""This is the result of `pair`, the worst case. One question is 0.014."""
+_MODEL: Final = "HuggingFaceTB/SmolLM2-135M-Instruct"
+_FAQ: Final = "shop"
+_SEED: Final = 0
+_RANK: Final = 16
+_CASES: Final = ("shared", "own_data", "pair")
 _PHRASINGS: Final = 3
 
 
 @click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
-@click.option("--faq", type=click.Choice(list(FAQS)), default="shop", show_default=True)
-@click.option("--seed", type=int, default=0, show_default=True, help="Of the facts.")
+@click.option("--faq", type=click.Choice(list(FAQS)), default=_FAQ, show_default=True)
+@click.option("--seed", type=int, default=_SEED, show_default=True, help="Of the facts.")
 @click.option(
     "--phrasings/--no-phrasings", default=False, help="Also teach several phrasings per fact."
 )
@@ -54,14 +59,14 @@ _PHRASINGS: Final = 3
     "cases",
     type=click.Choice(["shared", "own_data", "pair", "pipeline"]),
     multiple=True,
-    default=("shared", "own_data", "pair"),
+    default=_CASES,
     show_default=True,
     help="What to train. `pair` is one learner with rehearsal and one without.",
 )
-@click.option("--lora", default=16, show_default=True, help="The rank; 0 tunes all weights.")
+@click.option("--lora", default=_RANK, show_default=True, help="The rank; 0 tunes all weights.")
 @click.option(
     "--model",
-    default="HuggingFaceTB/SmolLM2-135M-Instruct",
+    default=_MODEL,
     show_default=True,
     help="A chat model: a Hugging Face Hub name or a directory.",
 )
@@ -75,14 +80,16 @@ def main(
     lora: int,
     model: str,
 ) -> None:
-    """Measure, print, and exit 1 if a bound is missed."""
+    """Measure, print, and exit 1 if a figure has regressed."""
     started_s = time.monotonic()
     load_torch(1)
     cases += ("phrasings",) * phrasings
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:  # a unix socket needs a short path
         runs = compare(Path(name), model, facts_of(faq, seed), FAQS[faq][1], cases, lora)
     result = summary(runs)
-    broken = broken_bounds(result)
+    is_default = (model, faq, seed, lora) == (_MODEL, _FAQ, _SEED, _RANK)
+    is_recorded = is_default and {"pair"} <= set(cases) <= set(_CASES)
+    verdict = judge(result, AT_LEAST, AT_MOST, RECORDS if is_recorded else {})
     about = {
         "model": model,
         "faq": faq,
@@ -90,10 +97,7 @@ def main(
         "lora": lora,
         "seconds": round(time.monotonic() - started_s),
     }
-    print(json.dumps(result | {"runs": runs, "ok": not broken, **about, **processor()}))
-    for line in broken:
-        click.echo(line, err=True)
-    sys.exit(1 if broken else 0)
+    sys.exit(print_report(result | {"runs": runs, **about}, verdict))
 
 
 def compare(
@@ -187,11 +191,6 @@ def summary(runs: Mapping[str, Mapping[str, Any]]) -> dict[str, float]:
         error = max(error, 1 / control["reworded"])
         found["reworded_gain_standard_errors"] = (shares[0] - shares[1]) / error
     return {key: round(value, 4) for key, value in found.items()}
-
-
-def broken_bounds(result: Mapping[str, float]) -> list[str]:
-    """Check the bounds of the cases that were run."""
-    return measured_outside(result, AT_LEAST, AT_MOST)
 
 
 if __name__ == "__main__":

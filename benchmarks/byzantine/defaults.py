@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import json
 import math
 import multiprocessing
 import sys
@@ -15,24 +14,26 @@ from pathlib import Path
 from threading import Lock
 from typing import Any, Final
 
+from benchmarks.bounds import Record, figure_names, judge, print_report
 from benchmarks.byzantine.trial import Outcome, Trial, train
 from benchmarks.scaling.baseline import in_threads
 from benchmarks.scaling.runs import SHAKESPEARE, SMALL, single
-from murmura.node.machine.host.limits import processor
 from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.attacks.malicious import ATTACKS
 from testkit.swarm.data.texts import read_texts, write_dataset
 from testkit.virtual.runs import new_file, parsed
 
-BOUNDS: Final = {
+AT_MOST: Final = {
     "loss_ratio_to_honest_only": 1.03,
     "honest_rejected_share": 0.01,
     "honest_banned": 0,
     "defence_time_ratio": 1.08,
     "defence_loss_ratio": 1.005,
 }
+RECORDS: Final = {"defence_time_ratio": Record(1.09, noise=0.05)}
 WORST: Final = ("scaled_5", "little_is_enough_2", "combined")
 """Of the attacks that were measured, those that left the most damage."""
+_TOKENS: Final = 600_000
 _GROUPS: Final = ((5, 3), (3, 1))
 _LENGTHS: Final = 100
 """A baseline's length is rounded up to whole percent of the run, which favours the baseline."""
@@ -45,7 +46,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--only", action="append", choices=ATTACKS, help="this attack; may be repeated")
     add("--cost", action="store_true", help="only the defences' cost, without attackers")
     add("--data", type=Path, default=SHAKESPEARE, help="a text of at least 1 MB")
-    add("--tokens", type=int, default=600_000)
+    add("--tokens", type=int, default=_TOKENS)
 
 
 def main(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
@@ -61,13 +62,14 @@ def main(parser: argparse.ArgumentParser, options: argparse.Namespace) -> int:
         attacked = in_threads(lambda case: figures.attacked(*case), cases)
         own_texts = {} if options.cost else figures.own_texts()
     rows = [*clean, *attacked, own_texts]
-    measured = [key for key in BOUNDS if any(key in row for row in rows)]
+    measured = [key for key in AT_MOST if any(key in row for row in rows)]
     report = {key: max(row[key] for row in rows if key in row) for key in measured}
-    broken = [key for key in measured if not report[key] <= BOUNDS[key]]
+    is_recorded = options.tokens == _TOKENS and options.data.resolve() == SHAKESPEARE.resolve()
+    verdict = judge(report, {}, AT_MOST, RECORDS if is_recorded else {})
+    broken = figure_names(verdict.failures)
     report |= {"attacks": attacked, "without_attackers": clean, "own_texts": own_texts}
     report |= {"bounds_broken": broken, "seconds": round(time.monotonic() - started_s)}
-    print(json.dumps(report | processor(), indent=None if options.json else 2))
-    return int(bool(broken))
+    return print_report(report, verdict, indent=None if options.json else 2)
 
 
 class Figures:

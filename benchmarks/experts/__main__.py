@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import argparse
-import json
 import tempfile
 import time
 from pathlib import Path
+from typing import Final
 
 import torch
 
-from benchmarks.bounds import outside
+from benchmarks.bounds import judge_all, print_report
 from benchmarks.experts import conversations, documents
 from benchmarks.experts.texts import read_texts
+
+_SEED: Final = 1
+_RECORDED_SEED: Final = 2
 
 
 def main() -> int:
@@ -22,7 +25,7 @@ def main() -> int:
     add(
         "--data", type=Path, nargs="+", default=(), help="up to four texts of 10,000 tokens or more"
     )
-    add("--seed", type=int, default=1, help="samples the texts' blocks, or the FAQs' facts")
+    add("--seed", type=int, default=_SEED, help="samples the texts' blocks, or the FAQs' facts")
     add("--json", action="store_true", help="print one line of JSON")
     options = parser.parse_args()
     started_s = time.monotonic()
@@ -35,13 +38,14 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as folder:
         if options.part == "documents":
             figures = documents.measure(Path(folder), texts, options.seed)
-            missed = outside(figures, documents.AT_LEAST, documents.AT_MOST)
+            is_recorded = not options.data and options.seed in (_SEED, _RECORDED_SEED)
+            records = documents.RECORDS if is_recorded else {}
+            verdict = judge_all(figures, documents.AT_LEAST, documents.AT_MOST, records)
         else:
             figures = conversations.measure(Path(folder), options.seed)
-            missed = outside(figures, conversations.AT_LEAST, {})
-    figures |= {"missed": missed, "seconds": round(time.monotonic() - started_s)}
-    print(json.dumps(figures, indent=None if options.json else 2))
-    return 1 if missed else 0
+            verdict = judge_all(figures, conversations.AT_LEAST, {})
+    figures |= {"missed": verdict.missed_goals, "seconds": round(time.monotonic() - started_s)}
+    return print_report(figures, verdict, indent=None if options.json else 2)
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
+from benchmarks.bounds import Record
 from benchmarks.experts.daemons import Members, train_together
 from benchmarks.experts.texts import PROMPT, ROW, row_losses, write_datasets
 from benchmarks.own_data.daemons import murmura
@@ -24,6 +25,8 @@ AT_MOST: Final = {
     "outputs_differing_after_withdrawal": 0,
     "loss_ratio_with_bad_expert": 1.02,
 }
+RECORDS: Final = {"loss_ratio_to_averaging": Record(0.976, noise=0.02)}
+"""Measured with seed 2. Other texts move it by 0.018."""
 _OPTIONS: Final = ("--lora", "16", "--context", str(ROW), "--passes", "1")
 _TUNED: Final = ("--batch", "1", "--lr", "2e-3")
 """For pooled training: 3% better than its defaults with seed 1. The others have their defaults."""

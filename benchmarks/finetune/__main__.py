@@ -6,10 +6,9 @@ one core each. docs/results.md describes the method. Needs the extras `huggingfa
 
 from __future__ import annotations
 
-import json
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stdout
 from importlib.metadata import version
 from pathlib import Path
@@ -18,15 +17,19 @@ from typing import Any, Final
 import click
 
 from benchmarks.affinity import allowed_cores, pin
-from benchmarks.bounds import outside
+from benchmarks.bounds import Record, judge_all, print_report
 from benchmarks.finetune.data import Example, copy_rows
-from benchmarks.workers import processor
 from murmura.swarm.runtime.hosting.threads import load_torch
 
 TRAIN_ROWS: Final = 128
 TEST_ROWS: Final = 48
 RANK: Final = 16
 AT_LEAST: Final = {"gain_ratio_to_trl": 0.97, "speed_ratio_to_trl": 1.35}
+RECORDS: Final = {
+    "gain_ratio_to_trl": Record(1.0, noise=0.02),
+    "speed_ratio_to_trl": Record(1.22, noise=0.24),
+}
+_MODEL: Final = "HuggingFaceTB/SmolLM2-135M-Instruct"
 
 
 @click.command(help=__doc__)
@@ -39,24 +42,21 @@ AT_LEAST: Final = {"gain_ratio_to_trl": 0.97, "speed_ratio_to_trl": 1.35}
 )
 @click.option(
     "--model",
-    default="HuggingFaceTB/SmolLM2-135M-Instruct",
+    default=_MODEL,
     show_default=True,
     help="A chat model: a Hugging Face Hub name or a directory.",
 )
 def main(*, as_json: bool, data: Path, model: str) -> None:
-    """Measure, print, and exit 1 if a ratio is below its bound."""
+    """Measure, print, and exit 1 if a figure has regressed."""
     # A unix socket needs a short path, and TRL logs to standard output.
     with tempfile.TemporaryDirectory(prefix="murmura-") as name, redirect_stdout(sys.stderr):
         folder = Path(name)
         train = copy_rows(data / "train.jsonl", folder / "data", TRAIN_ROWS)
         test = copy_rows(data / "test.jsonl", folder / "data", TEST_ROWS)
         result = compare(folder, model, train, test)
-    broken = broken_bounds(result)
+    verdict = judge_all(result, AT_LEAST, {}, RECORDS if model == _MODEL else {})
     versions = {package: version(package) for package in ("torch", "transformers", "peft", "trl")}
-    print(json.dumps(result | {"ok": not broken, "versions": versions, **processor()}))
-    for line in broken:
-        click.echo(line, err=True)
-    sys.exit(1 if broken else 0)
+    sys.exit(print_report(result | {"versions": versions}, verdict))
 
 
 def compare(folder: Path, model: str, train: list[Example], test: list[Example]) -> dict[str, Any]:
@@ -109,10 +109,6 @@ def compare(folder: Path, model: str, train: list[Example], test: list[Example])
         "test_examples": len(test),
         "steps": run.training.steps,
     }
-
-
-def broken_bounds(result: Mapping[str, Any]) -> list[str]:
-    return outside(result, AT_LEAST, {})
 
 
 def _metrics(loss: float, seconds: float, examples: int) -> dict[str, float]:

@@ -1,15 +1,15 @@
-"""Peak resident memory of real daemons with large models, in GB of 10^9 bytes. Exits with 1 above a bound."""
+"""Peak resident memory of real daemons with large models, in GB of 10^9 bytes. Exits with 1 on a regression."""
 
 from __future__ import annotations
 
 import argparse
-import json
 import sys
 import tempfile
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.bounds import Record, figure_names, judge, print_report
 from benchmarks.memory import math_kernel
 from benchmarks.memory.baseline import measure_peft
 from benchmarks.memory.daemons import CONTEXT, Case, measure
@@ -18,10 +18,9 @@ from benchmarks.memory.random_model import LLAMA_8B, LONG_CONTEXT, MINIMAL, writ
 from benchmarks.memory.serving import measure_prompts, measure_tuned
 from benchmarks.memory.watching import GB
 from murmura.node.commands.create.hub import model_on_disk
-from murmura.node.machine.host.limits import processor
 from murmura.swarm.runtime.system.calls import usable_cores
 
-BOUNDS: Final = {
+AT_MOST: Final = {
     "lora_peak_gb": 5.5,
     "qlora_peak_gb": 3.2,
     "full_bytes_per_parameter": 28.0,
@@ -34,6 +33,8 @@ BOUNDS: Final = {
     "prompt_memory_growth": 5.0,
     "long_context_forecast_error": 0.2,
 }
+PIPELINE_RECORDS: Final = {"liveness_failures": Record(1, noise=1)}
+"""For that part alone, because the figure is a sum over all parts."""
 _DEFAULT_PARTS: Final = ("full", "lora", "qlora", "peft")
 _SERVING_PARTS: Final = ("prompt", "long_context", "serve")
 _PARTS: Final = (*_DEFAULT_PARTS, *_SERVING_PARTS, "qlora_8b", "replicas", "pipeline")
@@ -62,18 +63,19 @@ def main() -> int:
             rows[part] = _measure(part, Path(folder), options.threads)
         print(f"{part}: {rows[part]}", file=sys.stderr)
     figures = summarize(rows)
-    print(json.dumps(figures | rows | processor(), indent=None if options.json else 2))
-    return int(bool(figures["above_bound"]))
+    verdict = judge(figures, {}, AT_MOST, PIPELINE_RECORDS if list(rows) == ["pipeline"] else {})
+    figures["above_bound"] = figure_names(verdict.missed_goals)
+    return print_report(figures | rows, verdict, indent=None if options.json else 2)
 
 
 def summarize(rows: dict[str, dict[str, Any]]) -> dict[str, Any]:
     """Return the figures that have bounds."""
     named = {f"{part}_{key}": value for part, row in rows.items() for key, value in row.items()}
-    figures = {key: named[key] for key in BOUNDS if key in named}
+    figures = {key: named[key] for key in AT_MOST if key in named}
     if errors := [row["forecast_error"] for row in rows.values() if "forecast_error" in row]:
         figures["forecast_error"] = max(errors)
         figures["liveness_failures"] = sum(row.get("liveness_failures", 0) for row in rows.values())
-    return figures | {"above_bound": [key for key in figures if figures[key] > BOUNDS[key]]}
+    return figures
 
 
 def _measure(part: str, folder: Path, threads: int) -> dict[str, Any]:

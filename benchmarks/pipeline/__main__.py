@@ -1,4 +1,4 @@
-"""`python -m benchmarks.pipeline --json`: the throughput of pipelines. Exits with 1 if a bound is not met.
+"""`python -m benchmarks.pipeline --json`: the throughput of pipelines. Exits with 1 on a regression.
 
 | Part | Measures |
 |---|---|
@@ -25,17 +25,30 @@ from typing import Any, Final
 
 import click
 
+from benchmarks.bounds import Record, judge, print_report
 from benchmarks.pipeline import distant, killed, slowed
 from benchmarks.pipeline.runs import repeated
 from benchmarks.pipeline.traffic import SETTINGS, measured
 from benchmarks.pipeline.widths import measured as widths_measured
-from benchmarks.workers import Worker, processor
+from benchmarks.workers import Worker
 from testkit.processes.pipeline_nodes import RUN, counted_in, counted_per_second, start, write_run
 
-BOUNDS: Final = {128: 0.88, 256: 0.90, 512: 0.92}
-"""The minimum throughput relative to one process, by width."""
-OVERHEAD_RATIO_MIN: Final = 3.0
-"""hivemind's overhead divided by the daemons'. The result is None if the daemons have no overhead."""
+WIDTHS: Final = (128, 256, 512)
+AT_LEAST: Final = {
+    "128.ratio_to_one_process": 0.88,
+    "256.ratio_to_one_process": 0.90,
+    "512.ratio_to_one_process": 0.92,
+    **{f"{width}.overhead_ratio_to_hivemind": 3.0 for width in WIDTHS},
+    "share_of_ideal": 0.9,
+    "share_of_near.100": 0.7,
+    "throughput_kept": 0.95,
+}
+"""A dot separates the keys of a nested figure."""
+AT_MOST: Final = {"microbatches_lost": 0, "microbatches_repeated": 0}
+RECORDS: Final = {"128.ratio_to_one_process": Record(0.806, noise=0.16)}
+_RECORDED_PAIRS: Final = 3
+_RECORDED_SECONDS: Final = 12.0
+"""Fewer or shorter trials than these vary more than the record allows."""
 STAGES: Final = 3
 TOKENS: Final = 8 * 128
 """Per microbatch."""
@@ -75,7 +88,7 @@ def main(
     runs: int,
     round_trips_ms: tuple[int, ...],
 ) -> None:
-    """Print the results, and exit with 1 if a bound is not met."""
+    """Print the results, and exit with 1 if a figure has regressed."""
     if part != "distant" and (runs > 1 or round_trips_ms):
         raise click.UsageError("--runs and --round-trip-ms need --part distant")
     began_s = time.monotonic()
@@ -86,41 +99,31 @@ def main(
         elif part == "slowed":
             result = slowed.measured(Path(name))
         elif part == "killed":
-            result = killed.measured(Path(name), _run_file(Path(name), min(BOUNDS), STAGES))
+            result = killed.measured(Path(name), _run_file(Path(name), min(WIDTHS), STAGES))
         elif part == "widths":
             result = widths_measured(Path(name), widths)
         elif part == "distant":
-            run = _run_file(Path(name), min(BOUNDS), STAGES)
+            run = _run_file(Path(name), min(WIDTHS), STAGES)
             added_ms = round_trips_ms or distant.ROUND_TRIPS_MS
             result = repeated(partial(distant.measured, run, TOKENS, added_ms), runs)
         else:
-            for width in widths or BOUNDS:
+            for width in widths or WIDTHS:
                 result[str(width)] = _compared(Path(name), width, pairs, seconds)
-    broken = [
-        f"width {width}: {ratio} < {bound}"
-        for width, bound in BOUNDS.items()
-        if (ratio := result.get(str(width), {}).get("ratio_to_one_process", bound)) < bound
-    ]
-    broken += [
-        f"width {width}: overhead_ratio_to_hivemind: {ratio} < {OVERHEAD_RATIO_MIN}"
-        for width in BOUNDS
-        if (ratio := result.get(str(width), {}).get("overhead_ratio_to_hivemind")) is not None
-        and ratio < OVERHEAD_RATIO_MIN
-    ]
-    if result.get("share_of_ideal", 1.0) < slowed.SHARE_MIN:
-        broken.append(f"share_of_ideal: {result['share_of_ideal']} < {slowed.SHARE_MIN}")
-    if (share := result.get("share_of_near", {}).get("100", 1.0)) < distant.SHARE_MIN:
-        broken.append(f"share_of_near at 100 ms: {share} < {distant.SHARE_MIN}")
-    if result.get("throughput_kept", 1.0) < killed.KEPT_MIN:
-        broken.append(f"throughput_kept: {result['throughput_kept']} < {killed.KEPT_MIN}")
-    broken += [
-        f"{key}: {result[key]}"
-        for key in ("microbatches_lost", "microbatches_repeated")
-        if result.get(key)
-    ]
-    seconds_in_all = round(time.monotonic() - began_s, 1)
-    print(json.dumps(result | {"seconds": seconds_in_all, "broken": broken, **processor()}))
-    sys.exit(1 if broken else 0)
+    is_recorded = pairs >= _RECORDED_PAIRS and seconds >= _RECORDED_SECONDS
+    verdict = judge(result | _nested(result), AT_LEAST, AT_MOST, RECORDS if is_recorded else {})
+    about = {"seconds": round(time.monotonic() - began_s, 1), "broken": verdict.failures}
+    sys.exit(print_report(result | about, verdict))
+
+
+def _nested(result: dict[str, Any]) -> dict[str, Any]:
+    """Leave out None, which is the ratio of overheads if the daemons have none."""
+    return {
+        f"{name}.{key}": value
+        for name, part in result.items()
+        if isinstance(part, dict)
+        for key, value in part.items()
+        if value is not None
+    }
 
 
 def _compared(folder: Path, width: int, pairs: int, seconds: float) -> dict[str, Any]:

@@ -17,8 +17,6 @@ from testkit.processes.homes import PORT, ROUTERS, open_homes
 from testkit.processes.pipeline_nodes import counted_per_second, step_in
 
 ROUND_TRIPS_MS: Final = (0, 50, 100, 200)
-SHARE_MIN: Final = 0.7
-"""The throughput at 100 ms, relative to 0 ms."""
 MEASURED_S: Final = 45.0
 _WARM_STEPS: Final = 3
 _PATIENCE_S: Final = 180.0

@@ -27,7 +27,6 @@ EVERY_S: Final = 29.0
 FOR_S: Final = 300.0
 CALM_S: Final = 60.0
 """Before the first kill, and again after the last."""
-KEPT_MIN: Final = 0.95
 _WARM_STEPS: Final = 3
 _STEP_S: Final = 120.0
 

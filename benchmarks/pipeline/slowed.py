@@ -23,7 +23,6 @@ STEPS: Final = 2
 """That are measured, each time."""
 WORK_S: Final = 0.24
 """A microbatch at a stage, both ways."""
-SHARE_MIN: Final = 0.9
 RUN: Final = """
 name = "slowed"
 [data]

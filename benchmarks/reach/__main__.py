@@ -10,7 +10,6 @@
 
 from __future__ import annotations
 
-import json
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -19,12 +18,12 @@ from typing import Any, Final
 
 import click
 
+from benchmarks.bounds import Verdict, figure_names, judge, print_report
 from benchmarks.pipeline.runs import repeated
 from benchmarks.reach.carried import measure_carried
 from benchmarks.reach.killed import measure_kills
 from benchmarks.reach.many import measure_many
 from benchmarks.reach.pairs import PAIRS, measure_pairs
-from benchmarks.workers import processor
 from testkit.processes.homes import missing
 
 PARTS: Final[Mapping[str, Callable[[], dict[str, Any]]]] = {
@@ -33,9 +32,14 @@ PARTS: Final[Mapping[str, Callable[[], dict[str, Any]]]] = {
     "many": measure_many,
     "carried": measure_carried,
 }
-RATIO_MIN: Final = 0.9
-STANDING_S_MAX: Final = 10.0
-DIFFERENCE_MAX: Final = 0.25
+AT_LEAST: Final = {"steps_per_minute_ratio_to_public": 0.9, "direct_pairs_share": 1.0}
+"""The share is that of two cone routers."""
+AT_MOST: Final = {
+    "seconds_standing_max": 10.0,
+    "microbatches_missing": 0,
+    "microbatches_repeated": 0,
+    "upload_difference": 0.25,
+}
 
 
 @click.command()
@@ -58,10 +62,8 @@ def main(*, as_json: bool, parts: tuple[str, ...], pairs: tuple[str, ...], runs:
     began_s = time.monotonic()
     result = repeated(partial(_measure, parts, pairs), runs)
     result["seconds"] = round(time.monotonic() - began_s, 1)
-    result["broken"] = broken = broken_bounds(result)
-    result |= {"ok": not broken, **processor()}
-    print(json.dumps(result))
-    sys.exit(1 if broken else 0)
+    verdict = verdict_on(result)
+    sys.exit(print_report(result | {"broken": figure_names(verdict.failures)}, verdict))
 
 
 def _measure(parts: tuple[str, ...], pairs: tuple[str, ...]) -> dict[str, Any]:
@@ -71,20 +73,13 @@ def _measure(parts: tuple[str, ...], pairs: tuple[str, ...]) -> dict[str, Any]:
     return result
 
 
-def broken_bounds(result: Mapping[str, Any]) -> list[str]:
-    """Return the names of the measured results that miss their bounds."""
-    direct = result.get("pairs", {}).get("cone/cone", {}).get("direct_pairs_share", 1.0)
-    uploads = result.get("upload_mbit_s", [0.0])
-    kept: dict[str, Callable[[Any], bool]] = {
-        "steps_per_minute_ratio_to_public": lambda value: value >= RATIO_MIN,
-        "seconds_standing_max": lambda value: value <= STANDING_S_MAX,
-        "microbatches_missing": lambda value: value == 0,
-        "microbatches_repeated": lambda value: value == 0,
-        "upload_difference": lambda value: value <= DIFFERENCE_MAX,
-        "upload_limit_mbit_s": lambda value: value >= max(uploads),
-    }
-    broken = [name for name, holds in kept.items() if name in result and not holds(result[name])]
-    return broken + (["direct_pairs_share"] if direct < 1.0 else [])
+def verdict_on(result: Mapping[str, Any]) -> Verdict:
+    """Judge the parts that were measured. No relay may exceed its upload limit."""
+    figures = dict(result)
+    if cones := result.get("pairs", {}).get("cone/cone"):
+        figures["direct_pairs_share"] = cones["direct_pairs_share"]
+    limit = {"upload_limit_mbit_s": max(result.get("upload_mbit_s", [0.0]))}
+    return judge(figures, AT_LEAST | limit, AT_MOST)
 
 
 if __name__ == "__main__":

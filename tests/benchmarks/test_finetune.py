@@ -8,7 +8,8 @@ import sys
 import pytest
 from click.testing import CliRunner
 
-from benchmarks.finetune.__main__ import TEST_ROWS, TRAIN_ROWS, broken_bounds, main
+from benchmarks.finetune import __main__ as benchmark
+from benchmarks.finetune.__main__ import TEST_ROWS, TRAIN_ROWS, main
 from benchmarks.finetune.data import copy_rows
 from benchmarks.real_models.nodes import write_run
 from murmura.node.stored.run_file.reading import read_run_file
@@ -93,7 +94,23 @@ def test_missing_or_unusable_data_is_explained(tmp_path, text):
 
 
 @pytest.mark.parametrize(
-    ("gain", "speed", "broken"), [(0.97, 1.35, 0), (0.96, 1.4, 1), (math.nan, 1.0, 2)]
+    ("options", "gain", "speed", "missed", "code"),
+    [
+        ("--model other", 0.97, 1.35, 0, 0),
+        ("--model other", 0.96, 1.4, 1, 1),
+        ("--model other", math.nan, 1.0, 2, 1),
+        ("--model other", 1.0, 1.22, 1, 1),
+        ("", 1.0, 1.22, 1, 0),
+        ("", 1.0, 0.9, 1, 1),
+        ("", 0.975, 1.4, 0, 1),
+    ],
 )
-def test_both_bounds_are_checked(gain, speed, broken):
-    assert len(broken_bounds({"gain_ratio_to_trl": gain, "speed_ratio_to_trl": speed})) == broken
+def test_both_goals_are_checked_and_records_apply_to_the_default_model(
+    monkeypatch, options, gain, speed, missed, code
+):
+    found = {"gain_ratio_to_trl": gain, "speed_ratio_to_trl": speed}
+    monkeypatch.setattr(benchmark, "compare", lambda *_: found)
+    for name in ("copy_rows", "version"):
+        monkeypatch.setattr(benchmark, name, lambda *_: None)
+    done = CliRunner().invoke(main, f"--data unused {options}")
+    assert (len(json.loads(done.stdout)["missed_goals"]), done.exit_code) == (missed, code)
