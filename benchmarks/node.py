@@ -1,12 +1,11 @@
 """Measure a node's resource use and response times. Takes about four minutes.
 
 Starts one node, then six at once. Watches an idle one for a minute, queries it locally and as a
-non-member, and finally lets one node train at full speed. Exits with 1 if a bound is exceeded.
+non-member, and finally lets one node train at full speed. Exits with 1 on a regression.
 """
 
 from __future__ import annotations
 
-import json
 import os
 import socket
 import statistics
@@ -21,12 +20,13 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.workers import cpu_seconds_of, processor
+from benchmarks.bounds import Record, judge_all, print_report
+from benchmarks.workers import cpu_seconds_of
 from murmura.node.machine.control.local import MURMURA, LocalNode, stop_all
 from murmura.node.machine.host.identity import Identity
 from murmura.swarm.inputs.data.legacy.text import read_text
 
-BOUNDS: Final[dict[str, float]] = {
+AT_MOST: Final[dict[str, float]] = {
     "ready_seconds": 1.5,
     "ready_seconds_of_six": 5.0,
     "status_cpu_seconds": 0.15,
@@ -36,7 +36,7 @@ BOUNDS: Final[dict[str, float]] = {
     "idle_memory_mb": 500.0,
     "loop_lag_p99_ms": 20.0,
 }
-"""At most."""
+RECORDS: Final = {"idle_memory_mb": Record(328, noise=100)}
 NODES: Final = 6
 STARTS: Final = 3
 ASKED: Final = 11
@@ -68,7 +68,7 @@ evaluate_every = 0
 @click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 def main(*, as_json: bool) -> None:
-    """Measure, print, and exit 1 when a bound is broken."""
+    """Measure, print, and exit 1 if a figure has regressed."""
     result: dict[str, Any] = {}
     # A short path: a unix socket's has at most 107 bytes.
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:
@@ -76,16 +76,7 @@ def main(*, as_json: bool) -> None:
         result |= _ready_alone(folder)
         result |= _six(folder)
         result |= _training(folder)
-    broken = [
-        f"{key} is {result.get(key)}, not at most {bound}"
-        for key, bound in BOUNDS.items()
-        if result.get(key) is None or result[key] > bound
-    ]
-    result |= {"ok": not broken, **processor()}
-    print(json.dumps(result))
-    for line in broken:
-        _say(line)
-    sys.exit(1 if broken else 0)
+    sys.exit(print_report(result, judge_all(result, {}, AT_MOST, RECORDS)))
 
 
 def _ready_alone(folder: Path) -> dict[str, float]:

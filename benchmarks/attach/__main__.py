@@ -2,7 +2,7 @@
 
 The baseline is one process with the same steps and the peers' combined batch, at the best of
 several learning rates. Step time is also measured with and without `attach`. Prints JSON on stdout,
-and exits with 1 if a bound is exceeded.
+and exits with 1 on a regression.
 """
 
 from __future__ import annotations
@@ -18,14 +18,18 @@ from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
-from benchmarks.workers import processor
+from benchmarks.bounds import Record, judge_all, print_report
 from murmura.swarm.runtime.system.calls import usable_cores
 
 RATES: Final = (2e-3, 4e-3, 8e-3)
 STEPS: Final = 240
-BOUNDS: Final = {2: 1.06, 4: 1.10}
-"""Of the loss to that of one process, by the number of processes."""
-OVERHEAD_MAX: Final = 1.02
+AT_MOST: Final = {
+    "loss_ratio_to_one_process.2": 1.06,
+    "loss_ratio_to_one_process.4": 1.10,
+    "attached_overhead": 1.02,
+}
+"""After the dot is the number of processes."""
+RECORDS: Final = {"loss_ratio_to_one_process.2": Record(0.977, noise=0.05)}
 _WORKER: Final = "import json, sys; from benchmarks.attach import work; print(json.dumps(getattr(work, sys.argv[1])(*json.loads(sys.argv[2]))))"
 
 
@@ -38,22 +42,19 @@ def main() -> int:
     options = parser.parse_args()
     started_s = time.monotonic()
     result: dict[str, Any] = {"steps": options.steps, "loss_ratio_to_one_process": {}}
-    broken = []
-    for peers, bound in BOUNDS.items():
+    for peers in (2, 4):
         one, rate = best(peers, options.steps)
         result[f"loss_of_one_process_for_{peers}"] = round(one, 4)
         for local_steps in (20, 10, 50) if options.all else (20,):
             ratio = round(friends(peers, rate, options.steps, local_steps) / one, 4)
             name = str(peers) if local_steps == 20 else f"{peers}, {local_steps} local steps"
             result["loss_ratio_to_one_process"][name] = ratio
-            if local_steps == 20 and ratio > bound:
-                broken.append(f"loss ratio of {peers} processes: {ratio} > {bound}")
     result["attached_overhead"] = round(float(finished(start("overhead", 60))), 4)
-    if result["attached_overhead"] > OVERHEAD_MAX:
-        broken.append(f"attached_overhead: {result['attached_overhead']} > {OVERHEAD_MAX}")
-    result |= {"bounds_broken": broken, "seconds": round(time.monotonic() - started_s, 1)}
-    sys.stdout.write(json.dumps(result | processor()) + "\n")
-    return 1 if broken else 0
+    ratios = result["loss_ratio_to_one_process"]
+    judged = result | {f"loss_ratio_to_one_process.{name}": ratios[name] for name in ratios}
+    verdict = judge_all(judged, {}, AT_MOST, RECORDS if options.steps == STEPS else {})
+    result["seconds"] = round(time.monotonic() - started_s, 1)
+    return print_report(result | {"bounds_broken": verdict.failures}, verdict)
 
 
 def best(peers: int, steps: int) -> tuple[float, float]:

@@ -3,7 +3,7 @@
 All peers run in one process, with the production learner, outer optimizer, aggregation and cores.
 Six attacks are each run against a plain mean, a clipped mean and verified rounds, and compared with
 an honest run. Verified rounds also face late attacks and attacks on the protocol, and their
-overhead is measured. Prints JSON on stdout, and exits with 1 if a bound is exceeded.
+overhead is measured. Prints JSON on stdout, and exits with 1 on a regression.
 """
 
 from __future__ import annotations
@@ -17,24 +17,25 @@ from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from typing import Final, get_args
 
+from benchmarks.bounds import judge_all, print_report
 from benchmarks.byzantine import defaults, split
 from benchmarks.byzantine.cases import ROUNDS, Defence, Job, Outcome, run
 from benchmarks.byzantine.overhead import overhead
-from benchmarks.byzantine.report import figures
+from benchmarks.byzantine.report import AT_MOST, RECORDS, figures
 from benchmarks.byzantine.verified import PROTOCOL_ATTACKS
-from murmura.node.machine.host.limits import processor
 from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.attacks.gradients import ATTACKS
 
 LATE: Final = ("sign_flip", "little_is_enough")
 """That begin in the middle of the run, too."""
+_SEEDS: Final = 3
 
 
 def main() -> int:
     """Run what the arguments ask for."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.byzantine", description=__doc__)
     parser.add_argument("--json", action="store_true", help="print only JSON, without a table")
-    parser.add_argument("--seeds", type=int, default=3)
+    parser.add_argument("--seeds", type=int, default=_SEEDS)
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument("--attack", choices=ATTACKS, help="run only this attack")
     defaults.add_arguments(parser)
@@ -48,13 +49,12 @@ def main() -> int:
     attacks = list(ATTACKS) if options.attack is None else [options.attack]
     cost = overhead()  # first: the machine is its own
     runs = _run_all(jobs(attacks, seeds=options.seeds, rounds=options.rounds))
-    result = figures(runs, cost) | {"seconds": round(time.monotonic() - started_s, 1)} | processor()
+    result = figures(runs, cost) | {"seconds": round(time.monotonic() - started_s, 1)}
     if not options.json:
         _table(result)
-    print(json.dumps(result))
-    for broken in result["bounds_broken"]:
-        print(f"bound broken: {broken}", file=sys.stderr)
-    return 1 if result["bounds_broken"] else 0
+    is_recorded = (options.seeds, options.rounds) == (_SEEDS, ROUNDS)
+    verdict = judge_all(result, {}, AT_MOST, RECORDS if is_recorded else {})
+    return print_report(result | {"bounds_broken": verdict.failures}, verdict)
 
 
 def jobs(attacks: Sequence[str], *, seeds: int, rounds: int) -> list[Job]:

@@ -1,4 +1,4 @@
-"""Summarizes the runs and checks the bounds."""
+"""Summarizes the runs, and states their goals."""
 
 from __future__ import annotations
 
@@ -9,22 +9,29 @@ from typing import Any, Final
 
 import torch
 
+from benchmarks.bounds import Record
 from benchmarks.byzantine.cases import LIARS, PEERS, Defence, Job, Outcome, Rule, average
 
-CLIP_COSTS_MAX: Final = 1.0
-"""Points of accuracy that clipping may cost a run in which nobody lies."""
-GAP_MAX: Final = 1.5
-"""Points that a verified run may end below the same one without attackers."""
+AT_MOST: Final = {
+    "clip_costs_points": 1.0,  # of accuracy, in a run without attackers
+    "accuracy_gap_points": 1.5,  # of a verified run, to the same one without attackers
+    "attackers_not_banned": 0,
+    "honest_banned": 0,
+    "overhead_ratio": 1.7,
+}
+RECORDS: Final = {
+    "clip_costs_points": Record(0.0, noise=0.6),
+    "accuracy_gap_points": Record(0.65, noise=0.6),
+}
 CHEATED_MAX: Final = 98
 """Rounds of lying until a liar is banned: 99.9 % are, with one validator."""
-OVERHEAD_MAX: Final = 1.7
 _NUMBERS: Final = 1_000_000
 
 Runs = Mapping[Job, Outcome]
 
 
 def figures(runs: Runs, cost: Mapping[str, float]) -> dict[str, Any]:
-    """Return every figure, and which bounds are broken.
+    """Return every figure.
 
     Args:
       cost: of a verified round, see `overhead`.
@@ -45,8 +52,7 @@ def figures(runs: Runs, cost: Mapping[str, float]) -> dict[str, Any]:
         "clip_costs_points": round(_final(runs, "mean", "") - _final(runs, "clip", ""), 2),
         "verified_costs_points": round(_final(runs, "mean", "") - _final(runs, "verified", ""), 2),
     }
-    result |= _verified(runs, names["verified"]) | dict(cost)
-    return result | {"bounds_broken": list(_broken(result))}
+    return result | _verified(runs, names["verified"]) | dict(cost)
 
 
 def _verified(runs: Runs, names: list[str]) -> dict[str, Any]:
@@ -65,17 +71,6 @@ def _verified(runs: Runs, names: list[str]) -> dict[str, Any]:
             for n in names
         },
     }
-
-
-def _broken(result: Mapping[str, Any]) -> list[str]:
-    bounds = {
-        "clip_costs_points": CLIP_COSTS_MAX,
-        "accuracy_gap_points": GAP_MAX,
-        "attackers_not_banned": 0,
-        "honest_banned": 0,
-        "overhead_ratio": OVERHEAD_MAX,
-    }
-    return [f"{name} is {result[name]}" for name, most in bounds.items() if result[name] > most]
 
 
 def _names(runs: Runs, rule: Defence) -> list[str]:

@@ -3,32 +3,34 @@
 Peers run in one process, with the production schedule, outer optimizer and 4-bit codec. All methods
 get the same tokens, steps and learning rates; data-parallel training gets the best of three rates.
 Traffic is the tensor payload of a butterfly all-reduce, whereas `murmura demo --mode collective`
-counts every byte. Prints JSON on stdout, and exits with 1 if a bound is exceeded.
+counts every byte. Prints JSON on stdout, and exits with 1 on a regression.
 """
 
 from __future__ import annotations
 
 import argparse
 import functools
-import json
 import sys
 import time
 from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from pathlib import Path
+from typing import Final
 
+from benchmarks.bounds import print_report
 from benchmarks.collective.cases import OTHER_RATES, STEPS, Job, Outcome, run
 from benchmarks.collective.plots import draw
-from benchmarks.collective.report import figures
-from murmura.node.machine.host.limits import processor
+from benchmarks.collective.report import RECORDS, figures, verdict_on
 from murmura.swarm.runtime.system.calls import usable_cores
+
+_DATA: Final = "{stdlib}/*.py"
 
 
 def main() -> int:
     """Run what the arguments ask for."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.collective", description=__doc__)
     parser.add_argument("--json", action="store_true", help="print only JSON, without a table")
-    parser.add_argument("--data", default="{stdlib}/*.py", help="a text file, directory or glob")
+    parser.add_argument("--data", default=_DATA, help="a text file, directory or glob")
     parser.add_argument("--seeds", type=int, default=2)
     parser.add_argument("--steps", type=int, default=STEPS)
     parser.add_argument("--plots", type=Path, metavar="DIR", help="write an SVG plot here")
@@ -37,13 +39,12 @@ def main() -> int:
     runs = _run_all(jobs(options.data, seeds=options.seeds, steps=options.steps))
     if options.plots is not None:
         draw(runs, options.plots / "diloco.svg")
-    result = figures(runs) | {"seconds": round(time.monotonic() - started, 1)} | processor()
+    result = figures(runs) | {"seconds": round(time.monotonic() - started, 1)}
     if not options.json:
         _table(runs)
-    sys.stdout.write(json.dumps(result) + "\n")
-    for broken in result["bounds_broken"]:
-        print(f"bound broken: {broken}", file=sys.stderr)
-    return 1 if result["bounds_broken"] else 0
+    is_recorded = (options.data, options.steps) == (_DATA, STEPS)
+    verdict = verdict_on(result, RECORDS if is_recorded else {})
+    return print_report(result | {"bounds_broken": verdict.failures}, verdict)
 
 
 def jobs(pattern: str, *, seeds: int, steps: int) -> list[Job]:

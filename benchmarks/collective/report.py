@@ -6,6 +6,7 @@ import statistics
 from collections.abc import Mapping
 from typing import Any, Final
 
+from benchmarks.bounds import Record, Verdict, judge_all
 from benchmarks.collective.cases import (
     CHURN_EVERY,
     CONTEXT,
@@ -21,12 +22,15 @@ BOUNDS: Final = {
     "peak_bandwidth_ratio": "what the fragments say, 1 / largest_fragment, within 2 %: DiLoCo's burst over streaming's, the same codec",
     "loss_ratio_with_churn": "at most 1.02",
 }
+AT_LEAST: Final = {"bytes_ratio": 100, "peak_bandwidth_ratio_to_ideal": 0.98}
+AT_MOST: Final = {"loss_ratio_to_data_parallel": 1.01, "loss_ratio_with_churn": 1.02}
+RECORDS: Final = {"bytes_ratio": Record(157, noise=10)}
 
 Runs = Mapping[Job, Outcome]
 
 
 def figures(runs: Runs) -> dict[str, Any]:
-    """Return every figure, and whether the bounds hold."""
+    """Return every figure."""
     some = next(iter(runs.values()))
     steps = next(iter(runs)).steps
     rates = sorted({job.rate for job in runs if job.method == "data_parallel"})
@@ -40,7 +44,7 @@ def figures(runs: Runs) -> dict[str, Any]:
     ours = _first(runs, "streaming", 2)
     whole = _first(runs, "diloco", 2)
     gradient_bytes = _every_gradient(some.parameters, peers=2)
-    result: dict[str, Any] = {
+    return {
         "loss_data_parallel": round(best, 4),
         "loss_diloco": round(_loss(runs, "diloco", peers=2), 4),
         "loss_streaming": round(_loss(runs, "streaming", peers=2), 4),
@@ -67,17 +71,11 @@ def figures(runs: Runs) -> dict[str, Any]:
         "seeds": len({job.seed for job in runs}),
         "bounds": BOUNDS,
     }
-    return result | {"bounds_broken": _broken(result)}
 
 
-def _broken(result: Mapping[str, Any]) -> list[str]:
-    holds = {
-        "loss_ratio_to_data_parallel": result["loss_ratio_to_data_parallel"] <= 1.01,
-        "bytes_ratio": result["bytes_ratio"] >= 100,
-        "peak_bandwidth_ratio": result["peak_bandwidth_ratio"] * result["largest_fragment"] >= 0.98,
-        "loss_ratio_with_churn": result["loss_ratio_with_churn"] <= 1.02,
-    }
-    return [f"{name}: {result[name]}" for name, held in holds.items() if not held]
+def verdict_on(result: Mapping[str, Any], records: Mapping[str, Record]) -> Verdict:
+    peak = result["peak_bandwidth_ratio"] * result["largest_fragment"]
+    return judge_all({**result, "peak_bandwidth_ratio_to_ideal": peak}, AT_LEAST, AT_MOST, records)
 
 
 def _every_gradient(parameters: int, *, peers: int) -> float:

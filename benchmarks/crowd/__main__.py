@@ -5,7 +5,6 @@ Everything is simulated; docs/results.md describes the method.
 
 from __future__ import annotations
 
-import json
 import multiprocessing
 import sys
 import time
@@ -16,9 +15,8 @@ from typing import Any, Final
 import click
 import torch
 
-from benchmarks.bounds import measured_outside
+from benchmarks.bounds import Record, judge, print_report
 from benchmarks.crowd import links, recipes
-from benchmarks.workers import processor
 from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.virtual import crowd as members
 
@@ -42,6 +40,15 @@ AT_MOST: Final = {
     "attribution_rounds": 2,
     "attribution_honest_blamed": 0,
 }
+RECORDS: Final = {
+    "gain_64": Record(1.97, noise=0.4),
+    "gain_64_peers": Record(1.64, noise=0.35),
+    "seated_throughput_share": Record(1.0, noise=0.1),
+    "planned_time_ratio": Record(0.99, noise=0.07),
+    "departure_bytes_ratio": Record(1.05, noise=0.1),
+}
+"""Another seed moves a speedup by up to 16%."""
+_SEED: Final = 300
 _DEFAULT_PARTS: Final[dict[str, Callable[[int], dict[str, Any]]]] = {
     "recipe": recipes.batched,
     "credited": members.credited,
@@ -54,7 +61,7 @@ _PARTS: Final = _DEFAULT_PARTS | {"recipe_on_peers": recipes.planned}
 
 @click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
-@click.option("--seed", default=300, show_default=True)
+@click.option("--seed", default=_SEED, show_default=True)
 @click.option(
     "--part",
     "parts",
@@ -64,7 +71,7 @@ _PARTS: Final = _DEFAULT_PARTS | {"recipe_on_peers": recipes.planned}
     show_default=True,
 )
 def main(*, as_json: bool, seed: int, parts: tuple[str, ...]) -> None:
-    """Measure, print, and exit 1 if a bound is missed."""
+    """Measure, print, and exit 1 if a figure has regressed."""
     started_s = time.monotonic()
     spawn = multiprocessing.get_context("spawn")
     result: dict[str, Any] = {}
@@ -72,12 +79,9 @@ def main(*, as_json: bool, seed: int, parts: tuple[str, ...]) -> None:
         for part in [pool.submit(_PARTS[name], seed) for name in parts]:
             result |= part.result()
             click.echo(part.result(), err=True)
-    broken = measured_outside(result, AT_LEAST, AT_MOST)
-    about = {"ok": not broken, "seed": seed, "seconds": round(time.monotonic() - started_s)}
-    print(json.dumps(result | about | processor()))
-    for line in broken:
-        click.echo(line, err=True)
-    sys.exit(1 if broken else 0)
+    verdict = judge(result, AT_LEAST, AT_MOST, RECORDS if seed == _SEED else {})
+    about = {"seed": seed, "seconds": round(time.monotonic() - started_s)}
+    sys.exit(print_report(result | about, verdict))
 
 
 if __name__ == "__main__":

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import json
 import statistics
 import sys
 import tempfile
@@ -15,7 +14,7 @@ from typing import Any, Final
 
 import torch
 
-from benchmarks.bounds import outside
+from benchmarks.bounds import Record, Verdict, figure_names, judge, judge_all, print_report
 from benchmarks.generate.answers import TOKENS, Answer, Baseline, through_stages
 from benchmarks.generate.daemons import (
     CLIENT,
@@ -39,6 +38,18 @@ _PAIRS: Final = 3
 _STREAMS: Final = 4
 _ROUND_TRIP_S: Final = 0.05
 _LARGE: Final = "HuggingFaceTB/SmolLM2-1.7B-Instruct"
+_MODEL: Final = "HuggingFaceTB/SmolLM2-135M-Instruct"
+_AT_LEAST: Final = {"speed_ratio_to_local": 0.8, "gguf_perplexity_ratio": 0.99}
+_AT_MOST: Final = {
+    "greedy_tokens_differing": 0,
+    "greedy_tokens_differing_after_kill": 0,
+    "failover_seconds": 3,
+    "gguf_perplexity_ratio": 1.01,
+}
+_RECORDS: Final = {
+    "gguf_perplexity_ratio": Record(0.99994, noise=0.005),
+    "tokens_per_trip": Record(3.2, noise=0.4),
+}
 _HOME_AT_LEAST: Final = {"tokens_per_trip": 2.5}
 _HOME_AT_MOST: Final = {
     "token_seconds_while_training": 0.7,
@@ -128,17 +139,13 @@ def _streams(model: LanguageModel, baseline: Baseline, expected: Answer) -> dict
     }
 
 
-def _missed(figures: dict[str, Any]) -> list[str]:
+def _verdict_on(figures: dict[str, Any], records: dict[str, Record]) -> Verdict:
     cases = figures, figures["four_streams"], figures["links_50_ms"]
-    gguf = figures["gguf_perplexity_ratio"]
-    met = {
-        "greedy_tokens_differing": not any(case["greedy_tokens_differing"] for case in cases),
-        "greedy_tokens_differing_after_kill": figures["greedy_tokens_differing_after_kill"] == 0,
-        "failover_seconds": figures["failover_seconds"] <= 3,
-        "speed_ratio_to_local": figures["speed_ratio_to_local"] >= 0.8,
-        "gguf_perplexity_ratio": gguf is None or abs(gguf - 1) <= 0.01,
-    }
-    return [name for name in met if not met[name]]
+    differing = max(case["greedy_tokens_differing"] for case in cases)
+    judged = figures | {"greedy_tokens_differing": differing}
+    if judged["gguf_perplexity_ratio"] is None:  # llama.cpp is not installed
+        del judged["gguf_perplexity_ratio"]
+    return judge(judged, _AT_LEAST, _AT_MOST, records)
 
 
 def main() -> int:
@@ -146,7 +153,7 @@ def main() -> int:
     add = parser.add_argument
     add(
         "--model",
-        default="HuggingFaceTB/SmolLM2-135M-Instruct",
+        default=_MODEL,
         help="a model with a chat template",
     )
     add("--home", action="store_true", help=f"home links, and --model drafting for {_LARGE}")
@@ -156,19 +163,21 @@ def main() -> int:
     started_s = time.monotonic()
     torch.set_num_threads(options.threads)
     model = model_folder(options.model)
+    records = _RECORDS if options.model == _MODEL else {}
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         if options.home:
             figures = measure_home(folder)
             print(f"home links: {figures}", file=sys.stderr)
             figures |= measure_drafts(folder / "d", model_folder(_LARGE), model, options.threads)
-            missed = outside(figures, _HOME_AT_LEAST, _HOME_AT_MOST)
+            verdict = judge_all(figures, _HOME_AT_LEAST, _HOME_AT_MOST, records)
+            missed = verdict.missed_goals
         else:
             figures = measure(folder, model, options.threads)
-            missed = _missed(figures)
+            verdict = _verdict_on(figures, records)
+            missed = figure_names(verdict.missed_goals)
     figures |= {"missed": missed, "seconds": round(time.monotonic() - started_s)}
-    print(json.dumps(figures, indent=None if options.json else 2))
-    return 1 if figures["missed"] else 0
+    return print_report(figures, verdict, indent=None if options.json else 2)
 
 
 if __name__ == "__main__":

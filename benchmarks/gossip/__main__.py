@@ -1,27 +1,28 @@
 """Compare gossip with federated averaging and uncorrected gossip, on fifty peers in virtual time.
 
-Uses all cores. Prints JSON on stdout, and exits with 1 if a bound is exceeded.
+Uses all cores. Prints JSON on stdout, and exits with 1 on a regression.
 """
 
 from __future__ import annotations
 
 import argparse
-import json
 import sys
 import time
 from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
+from benchmarks.bounds import Verdict, print_report
 from benchmarks.gossip import daemons
 from benchmarks.gossip.cases import LIARS, LIARS_AMONG_NEIGHBOURS, PEERS, Job, rounds_until, run
 from benchmarks.gossip.liars import LIES
 from benchmarks.gossip.plots import draw
-from benchmarks.gossip.report import all_cases, with_liars
+from benchmarks.gossip.report import all_cases, verdict_on_cases, verdict_on_liars, with_liars
 from benchmarks.gossip.swarm import Curve
-from murmura.node.machine.host.limits import processor
 from murmura.swarm.runtime.system.calls import usable_cores
+
+_SEEDS: Final = 3
 
 
 def main() -> int:
@@ -34,34 +35,34 @@ def main() -> int:
     )
     parser.add_argument("--depth", type=int, action="append", help="layers; may be repeated (3, 5)")
     parser.add_argument("--data", metavar="FILE.npz", help="images to use instead of the digits")
-    parser.add_argument("--seeds", type=int, default=3)
+    parser.add_argument("--seeds", type=int, default=_SEEDS)
     parser.add_argument("--plots", type=Path, metavar="DIR", help="write SVG plots here")
     options = parser.parse_args()
     started = time.monotonic()
     if options.daemons:
-        return _print(daemons.figures(usable_cores()), started)
+        figures = daemons.figures(usable_cores())
+        return _print(figures, Verdict(figures["bounds_broken"], figures["bounds_broken"]), started)
     jobs = _liars_jobs(options) if options.liars else _jobs(options)
     runs = _run_all(jobs)
+    is_recorded = (options.depth, options.data, options.seeds) == (None, None, _SEEDS)
     if options.liars:
         figures = with_liars(runs, list(LIES))
         figures["liars"] = {"of": PEERS, "liars": LIARS, "neighbours_max": LIARS_AMONG_NEIGHBOURS}
+        verdict = verdict_on_liars(figures, is_recorded=is_recorded)
     else:
         figures = all_cases(runs, own_target=options.data is not None)
+        verdict = verdict_on_cases(figures, is_recorded=is_recorded)
     if options.plots is not None:
         draw(runs, options.plots)
     figures["seeds"] = options.seeds
     if not options.json:
         _table(figures)
-    return _print(figures, started)
+    return _print(figures, verdict, started)
 
 
-def _print(figures: dict[str, Any], started: float) -> int:
-    """Print the one JSON object, and what is broken on stderr."""
-    figures |= {"seconds": round(time.monotonic() - started, 1)} | processor()
-    sys.stdout.write(json.dumps(figures) + "\n")
-    for broken in figures["bounds_broken"]:
-        print(f"bound broken: {broken}", file=sys.stderr)
-    return 1 if figures["bounds_broken"] else 0
+def _print(figures: dict[str, Any], verdict: Verdict, started: float) -> int:
+    about = {"bounds_broken": verdict.failures, "seconds": round(time.monotonic() - started, 1)}
+    return print_report(figures | about, verdict)
 
 
 def _jobs(options: argparse.Namespace) -> list[Job]:

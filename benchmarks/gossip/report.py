@@ -6,7 +6,9 @@ import statistics
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from benchmarks.bounds import Record, Verdict, judge, judge_all
 from benchmarks.gossip.cases import PLAIN_ROUNDS, ROUNDS, Job, accuracy_at, rounds_until
+from benchmarks.gossip.liars import LIES
 from benchmarks.gossip.swarm import Curve
 
 TARGET: Final = 90.0
@@ -19,7 +21,26 @@ BOUNDS: Final = {
     "ratio_of_plain": "at least 5 in each case",
     "accuracy_gap_points": "at most 2 in each case",
 }
+AT_LEAST: Final = {"ratio_of_plain": 5}
+AT_MOST: Final = {
+    "ratio_to_federated": 2.2,
+    "accuracy_gap_points": 2,
+    "mean_ratio_to_federated": 1.7,
+}
+RECORDS: Final = {
+    "ratio_to_federated": Record(1.64, noise=0.35),
+    "mean_ratio_to_federated": Record(1.38, noise=0.2),
+}
 LIARS_BOUND_POINTS: Final = 5.0
+LIARS_AT_MOST: Final = dict.fromkeys(LIES, LIARS_BOUND_POINTS)
+"""The points of accuracy that each attack may cost."""
+LIARS_RECORDS: Final = {
+    "flip": Record(0.3, noise=1.2),
+    "flip_times_1000": Record(0.0, noise=1.2),
+    "zero": Record(-0.1, noise=1.2),
+    "variance_times_10000": Record(0.0, noise=1.2),
+    "a_little_is_enough": Record(3.4, noise=1.2),
+}
 
 Runs = Mapping[Job, Curve]
 
@@ -64,31 +85,26 @@ def case_figures(runs: Runs, *, depth: int, data: str, own_target: bool) -> dict
 
 
 def all_cases(runs: Runs, *, own_target: bool) -> dict[str, Any]:
-    """Return every case and whether the bounds hold."""
+    """Return every case, and the worst of each figure."""
     kinds = sorted({(job.depth, job.data) for job in runs})
     cases = [case_figures(runs, depth=d, data=k, own_target=own_target) for d, k in kinds]
-    mean = statistics.mean(case["ratio_to_federated"] for case in cases)
-    broken = [
-        f"{name} of depth {case['depth']}, {case['data']}: {case[name]}"
-        for case in cases
-        for name, holds in (
-            ("ratio_to_federated", case["ratio_to_federated"] <= 2.2),
-            ("ratio_of_plain", case["ratio_of_plain"] >= 5),
-            ("accuracy_gap_points", case["accuracy_gap_points"] <= 2),
-        )
-        if not holds
-    ]
-    if mean > 1.7:
-        broken.append(f"mean_ratio_to_federated: {mean:.2f}")
     return {
         "ratio_to_federated": max(case["ratio_to_federated"] for case in cases),
-        "mean_ratio_to_federated": round(mean, 2),
+        "mean_ratio_to_federated": round(_mean_ratio(cases), 2),
         "ratio_of_plain": min(case["ratio_of_plain"] for case in cases),
         "accuracy_gap_points": max(case["accuracy_gap_points"] for case in cases),
         "cases": cases,
         "bounds": BOUNDS,
-        "bounds_broken": broken,
     }
+
+
+def verdict_on_cases(figures: Mapping[str, Any], *, is_recorded: bool) -> Verdict:
+    unrounded = {**figures, "mean_ratio_to_federated": _mean_ratio(figures["cases"])}
+    return judge_all(unrounded, AT_LEAST, AT_MOST, RECORDS if is_recorded else {})
+
+
+def _mean_ratio(cases: Sequence[Mapping[str, Any]]) -> float:
+    return float(statistics.mean(case["ratio_to_federated"] for case in cases))
 
 
 def with_liars(runs: Runs, lies: Sequence[str]) -> dict[str, Any]:
@@ -114,7 +130,9 @@ def with_liars(runs: Runs, lies: Sequence[str]) -> dict[str, Any]:
         "accuracy_gap_points_with_liars": max(gaps.values()),
         "cases": cases,
         "bounds": {"accuracy_gap_points_with_liars": f"at most {LIARS_BOUND_POINTS} for each"},
-        "bounds_broken": [
-            f"{lie}: {gap}" for lie, gap in gaps.items() if not gap <= LIARS_BOUND_POINTS
-        ],
     }
+
+
+def verdict_on_liars(figures: Mapping[str, Any], *, is_recorded: bool) -> Verdict:
+    gaps = {lie: case["accuracy_gap_points_with_liars"] for lie, case in figures["cases"].items()}
+    return judge(gaps, {}, LIARS_AT_MOST, LIARS_RECORDS if is_recorded else {})

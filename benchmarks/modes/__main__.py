@@ -5,7 +5,6 @@ docs/results.md describes the method. Needs the extra `huggingface` and two idle
 
 from __future__ import annotations
 
-import json
 import sys
 import tempfile
 import time
@@ -15,11 +14,10 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.bounds import outside
+from benchmarks.bounds import Record, judge, print_report
 from benchmarks.modes import gossip, mixture, texts
 from benchmarks.modes.faulty import FAULTS
 from benchmarks.modes.training import Task
-from benchmarks.workers import processor
 
 AT_MOST: Final = {
     "gossip_loss_ratio": 1.02,
@@ -30,6 +28,11 @@ AT_MOST: Final = {
     "moe_export_error": 0.01,
     "moe_parameter_share": 0.6,
 }
+RECORDS: Final = {
+    "gossip_bytes_ratio": Record(1.05, noise=0.4),
+    "moe_parameter_share": Record(0.4, noise=0.1),
+}
+_SEED: Final = 7
 _SOURCES: Final = {
     "gossip_loss_ratio": ("loss_ratio", "from_scratch", "lora"),
     "gossip_bytes_ratio": ("bytes_ratio", "from_scratch", "lora"),
@@ -55,12 +58,12 @@ _LENGTH: Final = ("--tokens", "250k", "--context", "128")
 @click.option(
     "--fault", type=click.Choice(list(FAULTS)), default="noise", help="Of the bad member."
 )
-@click.option("--seed", type=click.IntRange(0), default=7, show_default=True)
+@click.option("--seed", type=click.IntRange(0), default=_SEED, show_default=True)
 @click.option(
     "--keep", type=click.Path(path_type=Path), help="A new directory for logs and exports."
 )
 def main(*, as_json: bool, keep: Path | None, **options: Any) -> None:
-    """Measure, print, and exit 1 if a figure misses its bound."""
+    """Measure, print, and exit 1 if a figure has regressed."""
     started_s = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="murmura-") as temporary:  # sockets need a short path
         folder = (keep or Path(temporary)).absolute()
@@ -71,13 +74,11 @@ def main(*, as_json: bool, keep: Path | None, **options: Any) -> None:
         for figure, (key, *names) in _SOURCES.items()
         if (values := [found[name][key] for name in names if name in found])
     }
-    broken = outside(figures, {}, {figure: AT_MOST[figure] for figure in figures})
+    is_recorded = options["data"] is None and options["seed"] == _SEED
+    verdict = judge(figures, {}, AT_MOST, RECORDS if is_recorded else {})
     result = _rounded(figures) | {name: _rounded(part) for name, part in found.items()}
     seconds = round(time.monotonic() - started_s)
-    print(json.dumps(result | {"seconds": seconds, "ok": not broken, **processor()}))
-    for line in broken:
-        click.echo(line, err=True)
-    sys.exit(1 if broken else 0)
+    sys.exit(print_report(result | {"seconds": seconds}, verdict))
 
 
 def _measure(

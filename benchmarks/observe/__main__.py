@@ -5,13 +5,12 @@ second and two open pages) alternate with periods without, and the median of ten
 Memory and CPU time are measured on two idle nodes, with and without HTTP, because training would
 hide the difference. The status page, `murmura status` and the files in deploy/ are also checked.
 
-Exits with 1 if a bound is exceeded or could not be measured.
+Exits with 1 if a figure has regressed or could not be measured.
 """
 
 from __future__ import annotations
 
 import http.client
-import json
 import statistics
 import subprocess
 import sys
@@ -22,10 +21,11 @@ from typing import Any, Final
 
 import click
 
+from benchmarks.bounds import Record, judge_all, print_report
 from benchmarks.observe.artefacts import exposure_cpu_unit, manifests_valid
 from benchmarks.observe.browser import page_first_paint_ms
 from benchmarks.observe.onlookers import ANSWER_S, Onlookers, get
-from benchmarks.workers import cpu_seconds_of, processor
+from benchmarks.workers import cpu_seconds_of
 from murmura.node.machine.control.local import MURMURA, LocalNode, stop_all
 from murmura.swarm.inputs.data.legacy.text import read_text
 
@@ -39,6 +39,10 @@ AT_MOST: Final[dict[str, float]] = {
     "exposure_cpu_unit": 2.5,
 }
 AT_LEAST: Final[dict[str, float]] = {"throughput_kept": 0.95, "manifests_valid": 1}
+RECORDS: Final = {
+    "memory_added_mb": Record(13.1, noise=7),
+    "exposure_cpu_unit": Record(1.4, noise=0.5),
+}
 PAIRS: Final = 10
 WINDOW_S: Final = 15.0
 IDLE_PAIRS: Final = 3
@@ -67,26 +71,13 @@ evaluate_every = 0
 @click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 def main(*, as_json: bool) -> None:
-    """Measure, print, and exit 1 when a bound is broken."""
+    """Measure, print, and exit 1 if a figure has regressed."""
     # A short path: a unix socket's has at most 107 bytes.
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:
         folder = Path(name)
         result = _training(folder) | _idle(folder)
     result |= {"exposure_cpu_unit": exposure_cpu_unit(), "manifests_valid": manifests_valid()}
-    broken = [
-        f"{key} is {result[key]}, not at most {bound}"
-        for key, bound in AT_MOST.items()
-        if result[key] is None or result[key] > bound
-    ]
-    broken += [
-        f"{key} is {result[key]}, not at least {bound}"
-        for key, bound in AT_LEAST.items()
-        if result[key] is None or result[key] < bound
-    ]
-    print(json.dumps(result | {"ok": not broken, **processor()}))
-    for line in broken:
-        _say(line)
-    sys.exit(1 if broken else 0)
+    sys.exit(print_report(result, judge_all(result, AT_LEAST, AT_MOST, RECORDS)))
 
 
 def _training(folder: Path) -> dict[str, Any]:

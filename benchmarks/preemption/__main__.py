@@ -2,12 +2,11 @@
 
 Real daemons form a pipeline of three stages with two replicas each. Nodes are drained or killed at
 random times, and all are killed at once. The run then resumes with fewer nodes, or with a different
-number of stages. The overhead of checkpoints is measured last. Exits with 1 if a bound is exceeded.
+number of stages. The overhead of checkpoints is measured last. Exits with 1 on a regression.
 """
 
 from __future__ import annotations
 
-import json
 import random
 import sys
 import tempfile
@@ -18,11 +17,11 @@ from typing import Any, Final
 
 import click
 
+from benchmarks.bounds import Record, judge, judge_all, print_report
 from benchmarks.preemption.leaving import TERMS, leaving
 from benchmarks.preemption.other_split import other_split
 from benchmarks.preemption.power_loss import LOSSES, power_loss
 from benchmarks.preemption.writing import writing
-from benchmarks.workers import processor
 
 AT_MOST: Final[dict[str, float]] = {
     "drain_seconds_p50": 3.0,
@@ -42,6 +41,8 @@ AT_LEAST: Final[dict[str, float]] = {
     "resumed": LOSSES,
     "throughput_kept": 0.95,
 }
+RECORDS: Final = {"loss_ratio_to_unbroken": Record(1.0, noise=0.001)}
+_SEED: Final = 1
 PARTS: Final[dict[str, Callable[[Path, random.Random, Callable[[str], None]], dict[str, Any]]]] = {
     "leaving": leaving,
     "power-loss": power_loss,
@@ -54,10 +55,10 @@ PARTS: Final[dict[str, Callable[[Path, random.Random, Callable[[str], None]], di
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
 @click.option("--only", type=click.Choice(list(PARTS)), help="Run and check only this part.")
 @click.option(
-    "--seed", type=int, default=1, show_default=True, help="Seed for the times of the kills."
+    "--seed", type=int, default=_SEED, show_default=True, help="Seed for the times of the kills."
 )
 def main(*, as_json: bool, only: str | None, seed: int) -> None:
-    """Measure, print, and exit 1 when a bound is broken."""
+    """Measure, print, and exit 1 if a figure has regressed."""
     began_s = time.monotonic()
     result: dict[str, Any] = {}
     # A short path: a unix socket's has at most 107 bytes.
@@ -66,31 +67,12 @@ def main(*, as_json: bool, only: str | None, seed: int) -> None:
             if only in (None, part):
                 result |= measure(Path(name), random.Random(seed), _say)
     result["seconds"] = round(time.monotonic() - began_s, 1)
-    broken = list(_broken(result, whole=only is None))
-    result |= {"ok": not broken, "seed": seed, **processor()}
-    print(json.dumps(result))
-    for line in broken:
-        _say(line)
-    sys.exit(1 if broken else 0)
-
-
-def _broken(result: dict[str, Any], *, whole: bool) -> list[str]:
-    """Return a sentence for every bound that is broken, or was not measured though all of them should have been."""
-    bounds = [(key, "at most", bound) for key, bound in AT_MOST.items()]
-    bounds += [(key, "at least", bound) for key, bound in AT_LEAST.items()]
+    at_most = dict(AT_MOST)
     if "steps_lost_allowed" in result:
-        bounds.append(("steps_lost_max", "at most", result["steps_lost_allowed"]))
-    return [
-        f"{key} is {result.get(key)}, not {kind} {bound}"
-        for key, kind, bound in bounds
-        if (whole or key in result) and not _holds(result.get(key), kind, bound)
-    ]
-
-
-def _holds(found: Any, kind: str, bound: float) -> bool:
-    if found is None:
-        return False
-    return bool(found <= bound if kind == "at most" else found >= bound)
+        at_most["steps_lost_max"] = result["steps_lost_allowed"]
+    records = RECORDS if seed == _SEED else {}
+    verdict = (judge if only else judge_all)(result, AT_LEAST, at_most, records)
+    sys.exit(print_report(result | {"seed": seed}, verdict))
 
 
 def _say(line: str) -> None:

@@ -6,7 +6,6 @@ Llama on daemons whose steps sleep at 50,000 tokens/s. The part `recipe` really 
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 import tempfile
@@ -18,10 +17,9 @@ from typing import Any, Final
 import click
 import torch
 
-from benchmarks.bounds import outside
+from benchmarks.bounds import Record, judge, print_report
 from benchmarks.pretraining import daemons, recipe
 from benchmarks.pretraining.corpus import write_shards
-from benchmarks.workers import processor
 from murmura.swarm.inputs.huggingface.hub import download, is_hub_name
 from testkit.fakes.local_hub import published_hashes
 
@@ -34,6 +32,8 @@ AT_MOST: Final = {
     "data_wait_share": 0.01,
     "tokens_repeated": 0,
 }
+RECORDS: Final = {"recipe_speedup": Record(2.7, noise=0.6)}
+_SEED: Final = 1
 _SHARDS: Final = 120
 _TEXT_BYTES: Final = 2 * 10**9
 _STEPS: Final = 60
@@ -52,12 +52,12 @@ _RECIPE_TOKENS: Final = 3_000_000
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="The text for the recipe. [default: Python's standard library]",
 )
-@click.option("--seed", default=1, help="The recipe was tuned on seed 0.")
+@click.option("--seed", default=_SEED, help="The recipe was tuned on seed 0.")
 @click.option("--keep", type=click.Path(path_type=Path), help="A new directory for data and logs.")
 def main(
     *, as_json: bool, part: str, tokenizer: str, data: Path | None, seed: int, keep: Path | None
 ) -> None:
-    """Measure, print, and exit 1 if a figure misses its bound."""
+    """Measure, print, and exit 1 if a figure has regressed."""
     started_s = time.monotonic()
     result = dict[str, Any]()
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:  # a Unix socket needs a short path
@@ -67,12 +67,9 @@ def main(
             result |= measure_corpus(folder, tokenizer, seed)
         if part != "corpus":
             result |= measure_recipe(folder / "recipe", data, seed)
-    broken = broken_bounds(result)
+    verdict = judge(result, AT_LEAST, AT_MOST, RECORDS if data is None and seed == _SEED else {})
     about = {"seed": seed, "seconds": round(time.monotonic() - started_s), "gpu": "emulated"}
-    print(json.dumps(result | about | {"ok": not broken, **processor()}))
-    for line in broken:
-        click.echo(line, err=True)
-    sys.exit(1 if broken else 0)
+    sys.exit(print_report(result | about, verdict))
 
 
 def measure_corpus(folder: Path, tokenizer: str, seed: int) -> dict[str, float]:
@@ -98,11 +95,6 @@ def measure_recipe(folder: Path, data: Path | None, seed: int) -> dict[str, Any]
         for width in _WIDTHS
     }
     return {"recipe_speedup": min(each["speedup"] for each in widths.values()), "widths": widths}
-
-
-def broken_bounds(result: Mapping[str, Any]) -> list[str]:
-    """A part that was not run breaks none."""
-    return outside({**AT_LEAST, **AT_MOST, **result}, AT_LEAST, AT_MOST)
 
 
 def _rounded(figures: Mapping[str, float]) -> dict[str, float]:

@@ -7,6 +7,7 @@ from typing import get_args
 import pytest
 import torch
 
+from benchmarks.bounds import judge_all
 from benchmarks.byzantine.cases import (
     ATTACKED_FROM,
     LIARS,
@@ -17,7 +18,7 @@ from benchmarks.byzantine.cases import (
     Outcome,
     run,
 )
-from benchmarks.byzantine.report import figures
+from benchmarks.byzantine.report import AT_MOST, figures
 from benchmarks.byzantine.verified import SILENT
 from murmura.swarm.training.learner.task import Batch
 from testkit.attacks.gradients import ATTACKS, DELAY, LOUD, Delayed, flipped
@@ -84,4 +85,7 @@ def test_figures_are_compared_with_the_run_without_liars() -> None:
     found = figures(runs, {"overhead_ratio": 1.6})
     assert found["worst_dip_points"]["clip"] == {"delayed": 5.0}
     assert found["accuracy"]["clip"] == {"delayed": 88.0}
-    assert found["bounds_broken"] == ["accuracy_gap_points is 2.0", "attackers_not_banned is 1"]
+    assert judge_all(found, {}, AT_MOST).failures == [
+        "accuracy_gap_points is 2.0, above 1.5",
+        "attackers_not_banned is 1, above 0",
+    ]

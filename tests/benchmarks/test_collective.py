@@ -8,9 +8,10 @@ import random
 import pytest
 import torch
 
+from benchmarks.bounds import figure_names
 from benchmarks.collective.cases import Job, Outcome
 from benchmarks.collective.population import Population
-from benchmarks.collective.report import figures
+from benchmarks.collective.report import RECORDS, figures, verdict_on
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.run import AdamWSpec, DigitsSpec, MlpSpec, RunSpec, TrainingSpec
 from murmura.swarm.training.learner.task import open_task
@@ -88,6 +89,4 @@ def test_ratios_are_to_the_best_rate_and_broken_bounds_are_named() -> None:
     assert found["loss_ratio_to_data_parallel"] == round(1.95 / 1.9, 4)
     assert found["bytes_ratio"] == pytest.approx(240, rel=0.01)
     assert found["peak_bandwidth_ratio"] == pytest.approx(4.0, rel=0.01)
-    assert [broken.split(":")[0] for broken in found["bounds_broken"]] == [
-        "loss_ratio_to_data_parallel"
-    ]
+    assert figure_names(verdict_on(found, RECORDS).failures) == ["loss_ratio_to_data_parallel"]

@@ -6,10 +6,11 @@ import pytest
 import torch
 import torch.nn.functional as F
 
+from benchmarks.bounds import figure_names
 from benchmarks.gossip.cases import Job, accuracy_at, federated, population, rounds_until
 from benchmarks.gossip.liars import LIES, place_liars
 from benchmarks.gossip.population import Population, Training
-from benchmarks.gossip.report import all_cases, with_liars
+from benchmarks.gossip.report import all_cases, verdict_on_cases, verdict_on_liars, with_liars
 from benchmarks.gossip.swarm import Curve, Swarm, names
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.gossip.topology import Topology
@@ -134,11 +135,11 @@ def test_figures_come_from_the_curves() -> None:
     assert figures["ratio_to_federated"] == 1.5
     assert figures["ratio_of_plain"] == 50
     assert figures["accuracy_gap_points"] == 1
-    assert figures["bounds_broken"] == []
+    assert verdict_on_cases(figures, is_recorded=False).failures == []
     slow = {**runs, replace(base, method="ours"): curve(*[10] * 5, 92.9)}
-    broken = all_cases(slow, own_target=False)["bounds_broken"]
-    assert [text.split()[0] for text in broken] == [
-        "ratio_to_federated", "accuracy_gap_points", "mean_ratio_to_federated:",
+    broken = verdict_on_cases(all_cases(slow, own_target=False), is_recorded=False).failures
+    assert figure_names(broken) == [
+        "ratio_to_federated", "accuracy_gap_points", "mean_ratio_to_federated",
     ]  # fmt: skip
 
 
@@ -150,4 +151,4 @@ def test_a_lie_that_costs_too_much_breaks_the_bound() -> None:
         runs[replace(honest, lie=lie, method="plain")] = curve(30)
     figures = with_liars(runs, ["zero", "flip"])
     assert figures["accuracy_gap_points_with_liars"] == 15
-    assert figures["bounds_broken"] == ["flip: 15.0"]
+    assert verdict_on_liars(figures, is_recorded=False).failures == ["flip is 15.0, above 5"]
