@@ -6,7 +6,6 @@ turn. Threads make blocking calls. Reports medians, and exits with 1 if a bound 
 
 from __future__ import annotations
 
-import json
 import os
 import statistics
 import sys
@@ -20,7 +19,8 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.workers import Worker, processor
+from benchmarks.bounds import exit_status, judge_all, print_report
+from benchmarks.workers import Worker
 
 CASES: Final = {
     # name: (expert, calls of each client, in flight of each client)
@@ -29,13 +29,12 @@ CASES: Final = {
     "bulk": ("bulk", 30, 1),
     "ffn": ("ffn", 6, 1),
 }
-BOUNDS: Final = {
+AT_LEAST: Final = {
     "ratio_small_1": 2.5,
     "ratio_small_8": 3.0,
     "ratio_bulk": 1.8,
     "share_of_local": 0.85,
 }
-"""At least."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,16 +55,12 @@ def main(as_json: bool, repetitions: int, threads: int) -> None:
     with ExitStack() as stack:
         server, ours = _start_ours(stack, threads)
         theirs = _start_hivemind(stack, threads)
-        result: dict[str, Any] = processor() | {"repetitions": repetitions, "threads": threads}
+        result: dict[str, Any] = {"repetitions": repetitions, "threads": threads}
         for case in CASES:
             result |= _compare(case, ours, theirs, repetitions)
         result |= _share_of_local(server, result, repetitions)
-    broken = [key for key, least in BOUNDS.items() if not result[key] >= least]
-    for key in broken:
-        _say(f"BOUND BROKEN: {key} is {result[key]}, at least {BOUNDS[key]} was expected")
-    if as_json:
-        click.echo(json.dumps(result))
-    sys.exit(1 if broken else 0)
+    verdict = judge_all(result, AT_LEAST, {})
+    sys.exit(print_report(result, verdict) if as_json else exit_status(verdict))
 
 
 def _start_ours(stack: ExitStack, threads: int) -> tuple[Worker, list[Worker]]:

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import argparse
 import functools
-import json
 import sys
 import time
 from collections.abc import Iterable
@@ -24,12 +23,12 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
+from benchmarks.bounds import print_report
 from benchmarks.moe import cases
 from benchmarks.moe.cases import Job
 from benchmarks.moe.plots import draw
 from benchmarks.moe.report import best_rates, figures, name_of
 from benchmarks.moe.trainers import Outcome, Sizes
-from murmura.node.machine.host.limits import processor
 from murmura.swarm.runtime.system.calls import usable_cores
 
 
@@ -57,18 +56,15 @@ def main() -> int:
                 file=options.data,
             ),
         )
-    result = figures(runs, functools.cache(functools.partial(cases.tested, options.data)))
+    result, verdict = figures(runs, functools.cache(functools.partial(cases.tested, options.data)))
     result["sweep"] = _sweep(swept)
     result["sizes"] = asdict(Sizes())
     if options.plots is not None:
         draw(result["rows"], options.plots / "dmoe-convergence.svg")
     if not options.json:
         _table(result)
-    result |= {"seconds": round(time.monotonic() - started, 1)} | processor()
-    sys.stdout.write(json.dumps(result) + "\n")
-    for broken in result["bounds_broken"]:
-        print(f"bound broken: {broken}", file=sys.stderr)
-    return 1 if result["bounds_broken"] else 0
+    result |= {"seconds": round(time.monotonic() - started, 1)}
+    return print_report(result, verdict)
 
 
 def _run_all(pool: ProcessPoolExecutor, jobs: Iterable[Job]) -> dict[Job, Outcome]:

@@ -9,7 +9,6 @@ it. Exits with 1 if a bound is exceeded.
 
 from __future__ import annotations
 
-import json
 import os
 import signal
 import statistics
@@ -21,11 +20,11 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.workers import Worker, family_of, processor
+from benchmarks.bounds import exit_status, judge_all, print_report
+from benchmarks.workers import Worker, family_of
 
 NODES: Final = 4
-BOUNDS: Final = {"ratio_steps": 2.0, "share_of_healthy_steps": 0.7}
-"""At least."""
+AT_LEAST: Final = {"ratio_steps": 2.0, "share_of_healthy_steps": 0.7}
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +62,7 @@ def main(as_json: bool, repetitions: int, seconds: float, silent_seconds: float)
         ]
         for side in sides:
             side.steps_per_s(seconds / 2)  # warm
-        result: dict[str, Any] = processor() | {"repetitions": repetitions}
+        result: dict[str, Any] = {"repetitions": repetitions}
         healthy: dict[str, list[float]] = {side.name: [] for side in sides}
         each: dict[str, list[float]] = {side.name: [] for side in sides}
         for repetition in range(repetitions):
@@ -76,12 +75,8 @@ def main(as_json: bool, repetitions: int, seconds: float, silent_seconds: float)
             result |= _with_one_silent(side, silent_seconds, healthy[side.name])
     ratio = result["steps_per_s"] / result["hivemind_steps_per_s"]
     result["ratio_steps"] = round(ratio, 2)
-    broken = [key for key, least in BOUNDS.items() if not result[key] >= least]
-    for key in broken:
-        _say(f"BOUND BROKEN: {key} is {result[key]}, at least {BOUNDS[key]} was expected")
-    if as_json:
-        click.echo(json.dumps(result))
-    sys.exit(1 if broken else 0)
+    verdict = judge_all(result, AT_LEAST, {})
+    sys.exit(print_report(result, verdict) if as_json else exit_status(verdict))
 
 
 def _start(stack: ExitStack, name: str, module: str) -> Side:

@@ -7,7 +7,6 @@ calls and opening streams are also timed. Reports medians, and exits with 1 if a
 
 from __future__ import annotations
 
-import json
 import statistics
 import sys
 import tempfile
@@ -19,7 +18,8 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.workers import Worker, cpu_seconds_of, processor
+from benchmarks.bounds import exit_status, judge_all, print_report
+from benchmarks.workers import Worker, cpu_seconds_of
 
 STREAM_BYTES: Final = 128_000_000
 HIVEMIND_CHUNKS: Final = (1 << 16, 1 << 18, 1 << 20)
@@ -29,11 +29,8 @@ SMALL_AT_ONCE: Final = 8
 OPENED: Final = 100
 GB: Final = 1e9
 
-BOUNDS: Final[dict[str, tuple[str, float]]] = {
-    "ratio_to_hivemind": (">=", 1.2),
-    "calls_per_second_small": (">=", 1000.0),
-    "open_stream_ms": ("<=", 5.0),
-}
+AT_LEAST: Final = {"ratio_to_hivemind": 1.2, "calls_per_second_small": 1000.0}
+AT_MOST: Final = {"open_stream_ms": 5.0}
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,19 +110,15 @@ class Bench:
 def main(as_json: bool, repetitions: int, full: bool) -> None:
     with ExitStack() as stack:
         bench = _start(stack)
-        result: dict[str, Any] = processor() | {
+        result: dict[str, Any] = {
             "stream_bytes": STREAM_BYTES,
             "repetitions": repetitions,
         }
         result |= _streams(bench, 1, repetitions, suffix="")
         result |= _streams(bench, 8, repetitions, suffix="_8_streams")
         result |= _calls(bench, full=full)
-    broken = [_broken(key, result[key]) for key in BOUNDS if _broken(key, result[key])]
-    for line in broken:
-        _say(f"BOUND BROKEN: {line}")
-    if as_json:
-        click.echo(json.dumps(result))
-    sys.exit(1 if broken else 0)
+    verdict = judge_all(result, AT_LEAST, AT_MOST)
+    sys.exit(print_report(result, verdict) if as_json else exit_status(verdict))
 
 
 def _start(stack: ExitStack) -> Bench:
@@ -215,12 +208,6 @@ def _calls(bench: Bench, *, full: bool) -> dict[str, float]:
 def _median(samples: list[Sample], name: str) -> float:
     values: list[float] = [getattr(sample, name) for sample in samples]
     return statistics.median(values)
-
-
-def _broken(key: str, value: float) -> str:
-    relation, bound = BOUNDS[key]
-    kept = value >= bound if relation == ">=" else value <= bound
-    return "" if kept else f"{key} is {value}, not {relation} {bound}"
 
 
 def _say(line: str) -> None:

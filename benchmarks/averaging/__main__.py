@@ -7,7 +7,6 @@ with 1 if a bound is exceeded.
 
 from __future__ import annotations
 
-import json
 import math
 import os
 import random
@@ -19,22 +18,26 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.averaging.cases import CASES, RATIO, RATIO_8BIT, Case, sample_of, vector_of
+from benchmarks.averaging.cases import CASES, Case, sample_of, vector_of
 from benchmarks.averaging.sides import Hivemind, Ours, Side, ask_all, kill, measure
-from benchmarks.workers import processor
+from benchmarks.bounds import exit_status, judge, print_report
 
-MUST_BE_0: Final = (
-    "rounds_failed",
-    "mixing_rounds_failed",
-    "rounds_failed_with_kills",
-    "rounds_with_different_means",
-)
+AT_LEAST: Final = {
+    **{f"{case.name}.ratio": 1.5 for case in CASES},
+    **{f"{case.name}.ratio_8bit": 2.0 for case in CASES},
+    "mixing_rate_over_theory": 0.8,
+}
+"""A ratio is hivemind's seconds over ours, and the theory is that of random groups."""
+AT_MOST: Final = {
+    **{f"{case.name}.rounds_failed": 0 for case in CASES},
+    "mixing_rounds_failed": 0,
+    "rounds_failed_with_kills": 0,
+    "rounds_with_different_means": 0,
+}
 KILLS: Final = Case(4, 10)
 MIXING: Final = Case(16, 1)
 MIXING_GROUP: Final = 4
 MIXING_ROUNDS: Final = 5
-MIXING_RATE: Final = 0.8
-"""At least, of what random groups give."""
 CODECS_8BIT: Final = ("uniform8",)
 """Of hivemind: the fastest one. See `benchmarks.averaging.theirs` for the others."""
 ERROR_MAX: Final = {"float32": 1e-5, "int8": 0.05, "uniform8": 2.5, "quantile8": 2.5}
@@ -59,7 +62,7 @@ def main(
     float32: bool,
     eight_bit: bool,
 ) -> None:
-    result: dict[str, Any] = processor() | {"load_before": round(os.getloadavg()[0], 2)}
+    result: dict[str, Any] = {"load_before": round(os.getloadavg()[0], 2)}
     result["rounds"] = rounds
     for case in CASES:
         if not only or case.name in only:
@@ -71,24 +74,8 @@ def main(
         result |= _compare_kills(kills)
     if mixing:
         result |= _mix()
-    broken = _broken(result)
-    for text in broken:
-        _say(f"BOUND BROKEN: {text}")
-    if as_json:
-        click.echo(json.dumps(result))
-    sys.exit(1 if broken else 0)
-
-
-def _broken(result: dict[str, Any]) -> list[str]:
-    least = {"ratio_8bit": RATIO_8BIT, "ratio": RATIO, "mixing_rate_over_theory": MIXING_RATE}
-    broken = []
-    for key, value in result.items():
-        name = key.rpartition(".")[2]
-        if name in least and not (value is not None and value >= least[name]):
-            broken.append(f"{key} is {value}, at least {least[name]} was expected")
-        if name in MUST_BE_0 and value:
-            broken.append(f"{key} is {value}, 0 was expected")
-    return broken
+    verdict = judge(result, AT_LEAST, AT_MOST)
+    sys.exit(print_report(result, verdict) if as_json else exit_status(verdict))
 
 
 def _compare(case: Case, rounds: int) -> dict[str, Any]:

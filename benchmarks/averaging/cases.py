@@ -26,11 +26,6 @@ class Case:
 
 
 CASES: Final = (Case(2, 100), Case(4, 40), Case(8, 40))
-RATIO: Final = 1.5
-RATIO_8BIT: Final = 2.0
-"""At least, of hivemind's seconds over ours."""
-
-
 _END: Final = 10_000
 
 

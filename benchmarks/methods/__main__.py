@@ -6,7 +6,6 @@ Exits with 1 if a bound is missed.
 from __future__ import annotations
 
 import argparse
-import json
 import multiprocessing
 import sys
 from collections.abc import Callable
@@ -14,11 +13,11 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 
+from benchmarks.bounds import Verdict, print_report
 from benchmarks.methods import fine_tuning, one_byte
 from benchmarks.methods.comparison import QUICK, THOROUGH, Comparison
 from benchmarks.methods.journal import Journal
 from benchmarks.scaling.runs import SHAKESPEARE, SMALL
-from murmura.node.machine.host.limits import processor
 from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.virtual import churn as crowd
 from testkit.virtual.runs import new_file, parsed
@@ -42,12 +41,13 @@ def main() -> int:
         report = report | figures
         holds = holds | bounds
     report["bounds_broken"] = [key for key in holds if not holds[key]]
-    print(json.dumps(report | processor(), indent=None if options.json else 2), flush=True)
+    missed = [f"{key} misses its goal" for key in report["bounds_broken"]]
+    status = print_report(report, Verdict(missed, missed), indent=None if options.json else 2)
     if options.plots:
         from benchmarks.methods.plot import plot
 
         plot(report, options.plots / "methods.svg")
-    return int(not all(holds.values()))
+    return status
 
 
 def _options() -> argparse.Namespace:

@@ -7,10 +7,12 @@ import statistics
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any, Final
 
+from benchmarks.bounds import Verdict, judge_all
 from benchmarks.moe.cases import MODELS, OTHERS, STILL, STORM, Job
 from benchmarks.moe.trainers import Condition, Outcome
 
 ERROR_MAX_POINTS: Final = 0.7
+AT_MOST: Final = {"standard_error_of_difference": ERROR_MAX_POINTS}
 
 Runs = Mapping[Job, Outcome]
 
@@ -70,8 +72,8 @@ class _Losses:
         return 100 * statistics.fmean(values), math.hypot(images, seeds), images, seeds
 
 
-def figures(runs: Runs, tested: Callable[[int], Sequence[int]]) -> dict[str, Any]:
-    """Return all figures.
+def figures(runs: Runs, tested: Callable[[int], Sequence[int]]) -> tuple[dict[str, Any], Verdict]:
+    """Return all figures, and the verdict on them.
 
     Args:
       tested: the images that a seed tests on, in the order of `Outcome.right`.
@@ -92,7 +94,7 @@ def figures(runs: Runs, tested: Callable[[int], Sequence[int]]) -> dict[str, Any
                 "standard_error_from_seeds": seeds,
             }
     worst = max(found["standard_error"] for found in differences.values())
-    broken = [] if worst <= ERROR_MAX_POINTS else [f"standard_error_of_difference: {worst:.2f}"]
+    verdict = judge_all({"standard_error_of_difference": worst}, {}, AT_MOST)
     result: dict[str, Any] = _rounded(
         {
             "accuracy_lost_points": lost,
@@ -105,10 +107,10 @@ def figures(runs: Runs, tested: Callable[[int], Sequence[int]]) -> dict[str, Any
             "bounds": {
                 "standard_error_of_difference": f"at most {ERROR_MAX_POINTS} points, for 16 and for 64 experts"
             },
-            "bounds_broken": broken,
+            "bounds_broken": verdict.failures,
         }
     )
-    return result
+    return result, verdict
 
 
 def _rows(runs: Runs) -> list[dict[str, Any]]:

@@ -5,23 +5,20 @@ docs/results.md describes the method. Needs the extra `huggingface`, and two idl
 
 from __future__ import annotations
 
-import json
 import sys
 import tempfile
 import time
-from collections.abc import Mapping
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from benchmarks.bounds import outside
+from benchmarks.bounds import judge_all, print_report
 from benchmarks.finetune.data import copy_rows
 from benchmarks.multi_device import daemons, scripts
 from benchmarks.real_models.models import model_folder
 from benchmarks.real_models.nodes import write_run
-from benchmarks.workers import processor
 
 AT_MOST: Final = {
     "parameter_difference": 1e-5,
@@ -49,14 +46,9 @@ def main(*, as_json: bool, data: Path, model: str) -> None:
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:  # a Unix socket needs a short path
         copy_rows(data / "train.jsonl", Path(name, "data"), _ROWS)
         result = measure(Path(name), model_folder(model))
-    broken = broken_bounds(result)
+    verdict = judge_all(result, AT_LEAST, AT_MOST)
     seconds = round(time.monotonic() - started_s)
-    print(
-        json.dumps(result | {"model": model, "ok": not broken, "seconds": seconds, **processor()})
-    )
-    for line in broken:
-        click.echo(line, err=True)
-    sys.exit(1 if broken else 0)
+    sys.exit(print_report(result | {"model": model, "seconds": seconds}, verdict))
 
 
 def measure(root: Path, model: Path) -> dict[str, Any]:
@@ -89,10 +81,6 @@ def measure(root: Path, model: Path) -> dict[str, Any]:
         "kills": {name: round(seconds, 2) for name, seconds in kills.items()},
         "trials": [{"devices": devices, **asdict(trial)} for devices, trial in trials],
     }
-
-
-def broken_bounds(result: Mapping[str, Any]) -> list[str]:
-    return outside(result, AT_LEAST, AT_MOST)
 
 
 if __name__ == "__main__":

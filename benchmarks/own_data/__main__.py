@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-import json
+import math
 import tempfile
 import time
 from collections.abc import Mapping
@@ -13,10 +13,12 @@ from typing import Any, Final
 
 import torch
 
+from benchmarks.bounds import judge_all, print_report
 from benchmarks.own_data.daemons import train
 from testkit.swarm.data.texts import Text, read_texts, score, write_dataset
 
-_RATIO_TO_POOLED_MAX: Final = 1.05
+AT_MOST: Final = {"loss_ratio_to_pooled": 1.05, "personal_ratio_to_alone": math.nextafter(1, 0)}
+"""On the validation data. Every personal model must be strictly better than its member alone."""
 
 
 def measure(folder: Path, texts: Mapping[str, Text], mode: str, fedprox: float) -> dict[str, Any]:
@@ -80,9 +82,8 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as folder:
         figures = measure(Path(folder), texts, options.mode, options.fedprox)
     figures["seconds"] = round(time.monotonic() - started_s)
-    print(json.dumps(figures, indent=None if options.json else 2))
-    is_close = figures["loss_ratio_to_pooled"] <= _RATIO_TO_POOLED_MAX
-    return 0 if is_close and figures["personal_ratio_to_alone"] < 1 else 1
+    verdict = judge_all(figures, {}, AT_MOST)
+    return print_report(figures, verdict, indent=None if options.json else 2)
 
 
 if __name__ == "__main__":

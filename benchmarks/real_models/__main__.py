@@ -13,13 +13,13 @@ import json
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
 import click
 
-from benchmarks.workers import processor
+from benchmarks.bounds import Verdict, judge_all, print_report
 from murmura.protocols.run import RunSpec
 from murmura.swarm.runtime.hosting.threads import load_torch
 from murmura.swarm.runtime.system.calls import usable_cores
@@ -34,7 +34,7 @@ OWN_BATCH: Final = 8
 """Of each node that has the whole model."""
 _EVALUATION: Final = {"evaluate_every": 0, "evaluation_samples": 16}
 AT_MOST: Final = {"loss_difference": 1e-3, "parameter_difference": 1e-4}
-RATIO_MIN: Final = 0.85
+AT_LEAST: Final = {"throughput_ratio_to_one_process": 0.85}
 
 
 @click.command(help=__doc__)
@@ -76,11 +76,8 @@ def main(
                 place, trained, text, steps, rank=RANK if case == "adapters" else 0
             )
             print(f"{case}: {json.dumps(result[case])}", file=sys.stderr)
-    broken = list(broken_bounds(result.get("pipeline", {}), any_speed=any_speed))
-    print(json.dumps(result | {"steps": steps, "ok": not broken, **processor()}))
-    for line in broken:
-        click.echo(line, err=True)
-    sys.exit(1 if broken else 0)
+    verdict = verdict_on(result.get("pipeline", {}), any_speed=any_speed)
+    sys.exit(print_report(result | {"steps": steps}, verdict))
 
 
 def pipeline(folder: Path, model: Path, text: Path, steps: int, *, rank: int = 0) -> dict[str, Any]:
@@ -175,14 +172,11 @@ def mean_length(run: RunSpec) -> float:
     return len(corpus.start) + float(corpus.training["length"].mean())
 
 
-def broken_bounds(pipeline: Mapping[str, Any], *, any_speed: bool) -> Iterator[str]:
-    """Yield a sentence for each bound that the pipeline breaks; of no figures nothing is wanted."""
-    for key, bound in AT_MOST.items():
-        if pipeline and not pipeline[key] <= bound:  # true of NaN as well
-            yield f"{key} is {pipeline[key]:.3g}, not at most {bound:g}"
-    ratio = pipeline.get("throughput_ratio_to_one_process", RATIO_MIN)
-    if not any_speed and not ratio >= RATIO_MIN:
-        yield f"throughput_ratio_to_one_process is {ratio}, not at least {RATIO_MIN}"
+def verdict_on(pipeline: Mapping[str, Any], *, any_speed: bool) -> Verdict:
+    """Only the pipeline has goals. Its figures are empty if it was not run."""
+    if not pipeline:
+        return Verdict(missed_goals=(), failures=())
+    return judge_all(pipeline, {} if any_speed else AT_LEAST, AT_MOST)
 
 
 if __name__ == "__main__":

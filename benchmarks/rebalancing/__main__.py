@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import argparse
 import dataclasses
-import json
 import sys
 import time
 from concurrent.futures import ProcessPoolExecutor
@@ -15,6 +14,7 @@ from pathlib import Path
 from statistics import mean
 from typing import Any, Final
 
+from benchmarks.bounds import judge, print_report
 from benchmarks.rebalancing.swarm import Outcome, Swarm
 from benchmarks.rebalancing.traces import drawn, read
 from murmura.swarm.runtime.system.calls import usable_cores
@@ -22,7 +22,9 @@ from murmura.swarm.runtime.system.calls import usable_cores
 _STAGES: Final = 32
 _HOURS: Final = 32.0
 _PERIODS_S: Final = {"never": 0.0, "300": 300.0, "60": 60.0}
-_PERCENT_MIN: Final = 97.0
+AT_LEAST: Final = {"drawn.percent_of_optimal": 97.0, "given.percent_of_optimal": 97.0}
+AT_MOST: Final = {"drawn.seconds_stage_empty": 0, "given.seconds_stage_empty": 0}
+"""The goals are for each trace with a period of 300 s."""
 
 
 def main() -> int:
@@ -60,14 +62,11 @@ def main() -> int:
             )
             for period in _PERIODS_S
         }
-    ok = all(
-        figures[name]["300"]["percent_of_optimal"] >= _PERCENT_MIN
-        and not figures[name]["300"]["seconds_stage_empty"]
-        for name in traces
-    )
-    figures |= {"within_bounds": ok, "seconds": round(time.monotonic() - started, 1)}
-    print(json.dumps(figures, indent=None if options.json else 2))
-    return 0 if ok else 1
+    judged = {f"{name}.{key}": v for name in traces for key, v in figures[name]["300"].items()}
+    verdict = judge(judged, AT_LEAST, AT_MOST)
+    figures["within_bounds"] = not verdict.missed_goals
+    figures["seconds"] = round(time.monotonic() - started, 1)
+    return print_report(figures, verdict, indent=None if options.json else 2)
 
 
 def _run(job: tuple[str, str, list[int], int]) -> Outcome:

@@ -19,9 +19,8 @@ import click
 from tokenizers import Tokenizer, models, pre_tokenizers
 from transformers import LlamaConfig, PreTrainedTokenizerFast
 
-from benchmarks.bounds import outside
+from benchmarks.bounds import Verdict, judge_all, print_report
 from benchmarks.utilization.daemons import Case, measure
-from benchmarks.workers import processor
 from murmura.node.machine.control.local import MURMURA
 from murmura.swarm.inputs.huggingface.causal_lm import skeleton
 
@@ -61,12 +60,8 @@ def main(*, as_json: bool, keep: Path | None) -> None:
         found = measure(folder, case)
     found["plan_error"] = abs(planned / found["samples_per_second"] - 1)
     result = {key: round(value, 3) for key, value in found.items()}
-    broken = broken_bounds(result)
     about = {"parameters": case.parameters, "seconds": round(time.monotonic() - started_s)}
-    print(json.dumps(result | about | {"gpu": "emulated", "ok": not broken, **processor()}))
-    for line in broken:
-        click.echo(line, err=True)
-    sys.exit(1 if broken else 0)
+    sys.exit(print_report(result | about | {"gpu": "emulated"}, verdict_on(result)))
 
 
 def write_case(folder: Path, sizes: Mapping[str, Any]) -> Case:
@@ -100,11 +95,12 @@ def planned_samples_per_second(case: Case) -> float:
     return float(json.loads(subprocess.check_output(command))["plans"][0]["samples_per_second"]) / 2
 
 
-def broken_bounds(result: Mapping[str, float]) -> list[str]:
-    broken = outside(result, AT_LEAST, AT_MOST)
+def verdict_on(result: Mapping[str, float]) -> Verdict:
+    verdict = judge_all(result, AT_LEAST, AT_MOST)
     if result["disk_gb_per_hour"] <= 0:
-        broken.append("no writes were counted: the temporary directory is not on a disk")
-    return broken
+        uncounted = "no writes were counted: the temporary directory is not on a disk"
+        return Verdict(verdict.missed_goals, [*verdict.failures, uncounted])
+    return verdict
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ import random
 import pytest
 import torch
 
+from benchmarks.bounds import figure_names
 from benchmarks.moe.cases import MODELS, OTHERS, STILL, STORM, Job, swept_for
 from benchmarks.moe.clock import Clock
 from benchmarks.moe.network import EmulatedExperts, Weather
@@ -142,19 +143,20 @@ def runs_with(lost: dict[int, int], images: int, seeds: int) -> dict[Job, Outcom
 
 def test_losses_are_paired_over_images_and_seeds() -> None:
     runs = runs_with({0: 30, 16: 20, 64: 30}, images=1000, seeds=3)
-    result = figures(runs, lambda seed: range(1000))
+    result, verdict = figures(runs, lambda seed: range(1000))
     assert result["accuracy_lost_points"] == {"dense": 3.0, "experts_16": 2.0, "experts_64": 3.0}
     assert result["difference_of_losses"]["experts_16"]["difference_points"] == 1.0
     assert result["difference_of_losses"]["experts_64"]["standard_error"] == 0
     # Ten images of 1,000 differ; those that both models lose are no noise.
     assert result["standard_error_of_difference"] == pytest.approx(0.31, abs=0.01)
-    assert result["bounds_broken"] == []
+    assert result["bounds_broken"] == verdict.failures == []
 
 
 def test_a_difference_that_is_not_known_breaks_the_bound() -> None:
     runs = runs_with({0: 30, 16: 10, 64: 30}, images=100, seeds=3)
-    broken = figures(runs, lambda seed: range(100))["bounds_broken"]
-    assert [text.split(":")[0] for text in broken] == ["standard_error_of_difference"]
+    result, verdict = figures(runs, lambda seed: range(100))
+    assert result["bounds_broken"] == verdict.failures
+    assert figure_names(verdict.failures) == ["standard_error_of_difference"]
 
 
 def test_the_best_rate_is_of_each_model_and_condition() -> None:

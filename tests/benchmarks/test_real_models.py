@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from benchmarks.real_models.__main__ import broken_bounds, mean_length
+from benchmarks.real_models.__main__ import mean_length, verdict_on
 from benchmarks.real_models.models import with_layers
 from benchmarks.real_models.nodes import write_run
 from murmura.node.stored.run_file.reading import read_run_file
@@ -48,4 +48,4 @@ def test_the_run_has_the_values_of_the_benchmark(tmp_path: Path) -> None:
     ],
 )
 def test_each_bound_is_looked_at(change: dict[str, float], any_speed: bool, broken: int) -> None:
-    assert len(list(broken_bounds(GOOD | change, any_speed=any_speed))) == broken
+    assert len(verdict_on(GOOD | change, any_speed=any_speed).failures) == broken

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.utilization.__main__ import AT_LEAST, AT_MOST, broken_bounds, write_case
+from benchmarks.utilization.__main__ import AT_LEAST, AT_MOST, verdict_on, write_case
 from benchmarks.utilization.daemons import measure
 from benchmarks.utilization.records import Record, missed_rounds, steady_figures
 
@@ -48,9 +48,11 @@ def test_missed_rounds_end_with_the_last_state_before_the_first_step():
 
 def test_every_bound_can_be_missed():
     bounds = AT_LEAST | AT_MOST
-    assert not broken_bounds(bounds)
+    assert not verdict_on(bounds).failures
     for key in bounds:
-        assert broken_bounds(bounds | {key: bounds[key] * (0.99 if key in AT_LEAST else 1.01)})
+        worse = bounds[key] * (0.99 if key in AT_LEAST else 1.01)
+        assert verdict_on(bounds | {key: worse}).failures
+    assert verdict_on(bounds | {"disk_gb_per_hour": 0.0}).failures
 
 
 @pytest.mark.slow
