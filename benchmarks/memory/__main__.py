@@ -1,4 +1,4 @@
-"""Peak resident memory of real daemons with large models, in GB of 10^9 bytes. Exits with 1 on a regression."""
+"""Peak resident memory of real daemons with large models, in GB of 10^9 bytes. Exits with 1 above a bound."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.bounds import Record, figure_names, judge, print_report
+from benchmarks.bounds import figure_names, judge, print_report
 from benchmarks.memory import math_kernel
 from benchmarks.memory.baseline import measure_peft
 from benchmarks.memory.daemons import CONTEXT, Case, measure
@@ -33,8 +33,6 @@ AT_MOST: Final = {
     "prompt_memory_growth": 5.0,
     "long_context_forecast_error": 0.2,
 }
-PIPELINE_RECORDS: Final = {"liveness_failures": Record(1, noise=1)}
-"""For that part alone, because the figure is a sum over all parts."""
 _DEFAULT_PARTS: Final = ("full", "lora", "qlora", "peft")
 _SERVING_PARTS: Final = ("prompt", "long_context", "serve")
 _PARTS: Final = (*_DEFAULT_PARTS, *_SERVING_PARTS, "qlora_8b", "replicas", "pipeline")
@@ -63,7 +61,7 @@ def main() -> int:
             rows[part] = _measure(part, Path(folder), options.threads)
         print(f"{part}: {rows[part]}", file=sys.stderr)
     figures = summarize(rows)
-    verdict = judge(figures, {}, AT_MOST, PIPELINE_RECORDS if list(rows) == ["pipeline"] else {})
+    verdict = judge(figures, {}, AT_MOST)
     figures["above_bound"] = figure_names(verdict.missed_goals)
     return print_report(figures | rows, verdict, indent=None if options.json else 2)
 

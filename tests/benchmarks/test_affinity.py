@@ -6,12 +6,13 @@ import sys
 import pytest
 
 from benchmarks.affinity import allowed_cores, simulation_pool
+from testkit.patience import PATIENCE_S
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux pins to cores")
 
 
 def cores_once_all_work(barrier):
-    barrier.wait(60)
+    barrier.wait(PATIENCE_S)
     return allowed_cores()
 
 
