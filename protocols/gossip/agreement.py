@@ -8,12 +8,14 @@ by their holders. A peer takes another model on these terms:
 | is held by a majority | finite |
 | ranks higher | near ours, and as good on our data |
 | ranks higher, and the dispute lasts | nearly as good |
+| is confirmed by two members, unlike ours, and the dispute lasts | nearly as good |
 | has as many holders as ours, and the dispute lasts twice as long | better |
 | is final, although we still train | better, even after a tenth more training |
 
-A peer *settles* once no change is in sight. Its model is *confirmed* once another member holds it too,
-and then yields only to one that two others have confirmed. The rules never stop applying, so members
-that return or were cut off converge in the same way.
+A peer *settles* once no change is in sight. Its model is *confirmed* once another member holds it too.
+A peer that has confirmed its model, or knows that two others have, yields only to one that two members
+have confirmed. The rules never stop applying, so members that return or were cut off converge in the
+same way.
 """
 
 from __future__ import annotations
@@ -163,6 +165,9 @@ class Agreement:
     def _has_majority(self, root: bytes) -> bool:
         return 2 * len(self._holders.get(root, ())) > max(2, len(self._roster.live) + 1)
 
+    def _is_confirmed_twice(self, root: bytes) -> bool:
+        return sum(report.confirmed for report in self._holders.get(root, {}).values()) >= 2
+
     def _awaits_proposals(self, now_s: float) -> bool:
         if not self.root or now_s >= self._proposed_s + STRAGGLERS_S:
             return False
@@ -188,7 +193,8 @@ class Agreement:
     def _terms(self, now_s: float, rival: _Rival, step: int) -> Terms | None:
         """Return the terms on which we would take a rival's model, if any."""
         holders = self._holders[rival.root]
-        if self.confirmed and sum(report.confirmed for report in holders.values()) < 2:
+        is_ours_firm, is_theirs_firm = map(self._is_confirmed_twice, (self.root, rival.root))
+        if (self.confirmed or is_ours_firm) and not is_theirs_firm:
             return None
         if self._has_majority(rival.root):
             return Terms.FINITE
@@ -200,6 +206,8 @@ class Agreement:
         dispute_s = now_s - max(rival.since_s, self._proposed_s + STRAGGLERS_S)
         if self._rank(rival.root) > self._rank(self.root):
             return Terms.NEAR if dispute_s < self._patience_s else Terms.NEARLY_AS_GOOD
+        if is_theirs_firm and not is_ours_firm and dispute_s >= self._patience_s:
+            return Terms.NEARLY_AS_GOOD  # its holders will not yield, however many we are
         is_tied = len(holders) == len(self._holders[self.root])
         return Terms.BETTER if is_tied and dispute_s >= 2 * self._patience_s else None
 

@@ -95,6 +95,33 @@ def test_a_liar_and_a_joining_peer_do_not_outvote_a_confirmed_model():
     assert first_wanted(roster_of(claimed, claimed), confirmed=True)[1] is not None
 
 
+def wanted_by(own, others, now_s):
+    """Each member is the root that it holds, and whether it has confirmed it."""
+    reports = [replace(REPORT, root=r, settled=True, confirmed=c) for r, c in (own, *others)]
+    members = [peer(number) for number in range(10, 10 + len(others))]
+    roster = Roster(OWN, seed=0)
+    roster.found(members)
+    for member, report in zip(members, reports[1:], strict=True):
+        roster.hear(0.0, member, report)
+    agreement = Agreement(roster, patience_s=20.0, confirmed=reports[0].confirmed)
+    agreement.hold(0.0, reports[0].root)
+    decisions = (agreement.decide(t, reports[0], step=100, may_confirm=False) for t in (0, now_s))
+    return next((wanted.root for wanted in decisions if wanted), None)
+
+
+def test_a_majority_of_newcomers_yields_to_a_model_that_two_members_have_confirmed():
+    first, returned, newcomer = (b"first", True), (b"second", True), (b"second", False)
+    assert wanted_by(returned, [first, first, newcomer, newcomer], 5.0) is None
+    assert wanted_by(returned, [first, first, newcomer, newcomer], 60.0) == b"first"
+    assert wanted_by(newcomer, [first, first, returned, newcomer], 60.0) == b"first"
+    assert wanted_by(first, [first, returned, newcomer, newcomer], 60.0) is None
+
+
+def test_a_newcomer_that_has_yielded_does_not_return_to_the_majority():
+    others = [(b"first", True)] * 2 + [(b"second", False)] * 4
+    assert wanted_by((b"first", False), others, 60.0) is None
+
+
 NUMBERS = st.integers(0, TOTAL + 1) | st.integers(0, 1 << 62)
 REPORTS = st.builds(
     MemberProgress,
