@@ -68,6 +68,8 @@ class OwnLoss:
     learns: bool | None = None
     gain: float = 0.0
     """The lowest of our recent values for `SelfTest.gain`."""
+    always_gains: bool = False
+    """All of our measured steps have lowered their loss, even if they are too few for `gain`."""
 
 
 @dataclass(slots=True)
@@ -169,6 +171,8 @@ class Trust:
         if forgets and not found.self_test.learns:
             return "its model seems to learn wrong labels"
         gain = found.self_test.gain
+        if gain is not None and own.always_gains and gain < 0:
+            return "its steps raise its own loss"
         if gain is not None and own.gain > 0 and gain < _GAIN_SHARE_MIN * own.gain:
             return "its steps learn almost nothing"
         return ""

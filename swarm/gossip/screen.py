@@ -15,7 +15,16 @@ from typing import Final
 from torch import Tensor
 
 from murmura.protocols.gossip.messages import UNTESTED, SelfTest
-from murmura.protocols.gossip.trust import GAINS, SAME_DATA, Finding, OwnLoss, Trust, probe_rows
+from murmura.protocols.gossip.trust import (
+    FIRST_GAINS_EVERY,
+    GAIN_EVERY,
+    GAINS,
+    SAME_DATA,
+    Finding,
+    OwnLoss,
+    Trust,
+    probe_rows,
+)
 from murmura.protocols.ids import PeerID
 from murmura.protocols.status.mode import SuspectRow
 from murmura.swarm.gossip.arithmetic import distance
@@ -92,6 +101,13 @@ class Screen:
     def has_gains(self) -> bool:
         return len(self._gains) == GAINS
 
+    @property
+    def gain_every(self) -> int:
+        """The steps until the next measurement. After a harmful one, each step is measured."""
+        if self._gains and min(self._gains[-1], statistics.median(self._gains)) < 0:
+            return 1
+        return GAIN_EVERY if self.has_gains else FIRST_GAINS_EVERY
+
     def note_gain(self, gain: float) -> None:
         """Record one step's value for `SelfTest.gain`."""
         if math.isfinite(gain):
@@ -149,7 +165,10 @@ class Screen:
             spool.release(model)
         known = self.refused
         gain = min(self._gains) if self.has_gains else 0.0
-        own_loss = replace(self._own, learns=self.self_test.learns, gain=gain)
+        always_gains = min(self._gains, default=0.0) > 0
+        own_loss = replace(
+            self._own, learns=self.self_test.learns, gain=gain, always_gains=always_gains
+        )
         weights = self._trust.judge(findings, own_loss, neighbours)
         for peer in self.refused.keys() - known.keys():
             log.warning("refusing a member's models: peer=%s reason=%s", peer, self.refused[peer])

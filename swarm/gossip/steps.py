@@ -11,7 +11,6 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.gossip.events import Assignment
-from murmura.protocols.gossip.trust import FIRST_GAINS_EVERY, GAIN_EVERY
 from murmura.protocols.validation import Validation
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.mode import RunContext
@@ -87,7 +86,7 @@ class Steps:
         models = self._models
         evaluator = models.learner.evaluator
         self._untested += 1
-        is_due = self._untested >= (GAIN_EVERY if models.screen.has_gains else FIRST_GAINS_EVERY)
+        is_due = self._untested >= models.screen.gain_every
         rate = learning_rate(self._optimizer, step=assignment.progress, steps=self._training.steps)
         if not (models.spec.screen and evaluator and is_due and rate):
             return self._train_share(assignment, correction)

@@ -105,6 +105,15 @@ def test_useless_steps_are_refused_by_a_peer_whose_own_steps_always_gain(own_gai
     assert Trust(same_data=True).judge(findings, OwnLoss(gain=own_gain), [SOUND]) == [expected]
 
 
+@pytest.mark.parametrize(
+    ("we_gain", "gain", "expected"), [(True, -1, 0), (True, 0.1, 1), (False, -1, 1)]
+)
+def test_harmful_steps_are_refused_before_a_peer_knows_its_usual_gain(we_gain, gain, expected):
+    findings = {OTHER: Finding(self_test=SelfTest(gain=gain))}
+    trust = Trust(same_data=True, has_subjects=True)
+    assert trust.judge(findings, OwnLoss(always_gains=we_gain), [SOUND]) == [expected]
+
+
 @pytest.mark.parametrize(("we_learn", "expected"), [(True, 0), (False, 1)])
 def test_a_failed_self_test_narrows_the_margin_once_we_pass_ours(we_learn, expected):
     findings = {OTHER: Finding(has_loss=True, rise=0.4, self_test=SelfTest(learns=False))}

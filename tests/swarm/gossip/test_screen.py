@@ -10,9 +10,11 @@ from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.run_file import create_run_file
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.gossip.settings import GossipSpec
+from murmura.protocols.gossip.trust import GAIN_EVERY
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.swarm.gossip.arithmetic import average_, moments
 from murmura.swarm.gossip.models import Models, Received
+from murmura.swarm.gossip.screen import Screen
 from murmura.swarm.gossip.table import Table
 from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.training.learner.task import open_task
@@ -148,3 +150,19 @@ def test_one_ruined_trunk_of_eight_moves_a_sound_one_no_further_than_the_others_
     before = ours.newest.clone()
     ours.average(0, received, [model.peer for model in received])
     assert 0 < before.dist(ours.learner.flat) <= max(before.dist(m.newest) for m in others[:-1])
+
+
+def test_a_lasting_fault_shows_in_the_gain_within_a_few_steps_and_so_does_its_end():
+    screen = Screen(None, [], same_data=True, step_share=1.0)
+
+    def steps_until(gain):
+        steps = 0
+        while screen.self_test.gain != gain:
+            steps += screen.gain_every
+            screen.note_gain(gain)
+        return steps
+
+    steps_until(1.0)
+    assert screen.gain_every == GAIN_EVERY
+    assert steps_until(-1.0) <= GAIN_EVERY + 5
+    assert steps_until(1.0) <= GAIN_EVERY + 5
