@@ -239,7 +239,7 @@ class ExpertPlacing:
         for uid, held in restored.held.items():
             self.snapshots.shelve(uid, held)
         self.core.restore(trio.current_time(), restored.seen, self.snapshots.kept)
-        own = {uid: o for uid, o in self.snapshots.kept.items() if o.host == self._context.me}
+        own = self.snapshots.formerly_own
         if restored.held:
             others = len(restored.held) - len(own)
             log.info("found experts on disk: own=%d of_others=%d", len(own), others)

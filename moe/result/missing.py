@@ -55,9 +55,8 @@ class MissingExperts:
 
     async def run(self, on_given_up: Callable[[], object]) -> None:
         """Start it once the snapshots on this node's disk have been read."""
-        for offer in self._placing.snapshots.kept.values():
-            if offer.host == self._context.me:  # no other member may know how far it had come
-                self.host_left(offer)
+        for offer in self._placing.snapshots.formerly_own.values():
+            self.host_left(offer)  # no other member may know how far it had come
         while True:
             await trio.sleep(LOOK_S)
             await self.update()

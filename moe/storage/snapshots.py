@@ -120,6 +120,11 @@ class ExpertSnapshots:
         """The snapshots that we back up for other hosts."""
         return self._store.offers
 
+    @property
+    def formerly_own(self) -> dict[ExpertUID, SnapshotOffer]:
+        """The kept snapshots that this node made while it hosted their experts."""
+        return {uid: offer for uid, offer in self.kept.items() if offer.host == self._context.me}
+
     def shelve(self, uid: ExpertUID, held: Held) -> None:
         """Keep a snapshot that we previously hosted or backed up, unless we have a newer one."""
         if self._store.put_own(uid, held.offer):
