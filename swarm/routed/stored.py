@@ -89,6 +89,7 @@ class StoredExperts:
         assert spec.lora is not None
         model_kind(spec).check(run.data)
         folder = Path(spec.folder)
+        check_download(folder, spec.sha256, spec.files)
         module = load_whole(
             folder, Target(device), bits=spec.base_bits, tied=spec.tied, files=spec.files
         )
