@@ -71,13 +71,14 @@ def test_a_stopped_member_exports_no_damaged_tokenizer():
     play(scenario)
 
 
-def test_an_export_of_experts_names_the_damage_of_their_base_model():
+@pytest.mark.parametrize("command", ["export model", "experts --score"])
+def test_a_use_of_experts_names_the_damage_of_their_base_model(command):
     async def scenario(world):
         _, b = await Run(world, KINDS["routed"]).start(a="", b="")
         await world.until(lambda: b.progress.finished)
         await b.stop()
         next(b.state_dir.glob("models/*/config.json")).unlink()
-        refused = await b.murmura("export model")
+        refused = await b.murmura(command)
         assert refused.code == 1
         assert "downloads the damaged files again when it starts" in refused.stderr
 

@@ -77,7 +77,7 @@ def test_a_pipeline_fails_over_without_an_operator(survivor, undisturbed):
         for node in lost:
             await node.kill()
         added = await add_empty_machines(world, run, left)
-        await world.until(lambda: "stops waiting for them in" in str(left.progress.waiting_for))
+        await world.until(lambda: "failover ends this wait in" in str(left.progress.waiting_for))
         await world.until(lambda: "a replacement has joined" in str(section(left)))
         return await common_model(world, left, *added)
 

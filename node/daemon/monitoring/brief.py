@@ -257,6 +257,8 @@ def usage_lines(run: RunSpec, export: Path | None, *, is_online: bool = False) -
     if is_split:
         condition = "the members are online" if is_online else "all members run `murmura run`"
         yield f"While {condition}, `murmura chat` answers through their stages, in little memory."
+        if export is None:
+            yield "`murmura export PATH` then saves the whole model on this machine."
 
 
 def _invitation(participation: Participation, *, shows_secret: bool) -> Iterator[str]:

@@ -46,7 +46,7 @@ class Forcing:
         """Says when the wait ends by itself; empty if it does not."""
         if (remaining_s := self._timer.remaining_s) is None:
             return ""
-        return f"the run stops waiting for them in {duration(remaining_s)}"
+        return f"no command is needed: the failover ends this wait in {duration(remaining_s)}"
 
     def force(self, peer: Peer) -> None:
         self.skips_waiting = True
