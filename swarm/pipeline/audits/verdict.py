@@ -28,13 +28,16 @@ log = logging.getLogger(__name__)
 _SAMPLE_FAR: Final = 0.25
 _ROUNDING_FACTOR: Final = 2.0
 """Another device's rounding may have this many times the effect of the auditor's own."""
+_PRECISE_SHARE: Final = 0.25
+"""A parameter gradient with less than this share of bfloat16's error shows a more precise host."""
 
 
 def verdict_untrusted(replay: StageReplay, boundary: Boundary, evidence: Evidence) -> Outcome:
     """Return `passed`, `failed` or `unclear`. Blocks, and raises as `replay` or RemoteProtocolError.
 
     Some microbatches amplify rounding, such as those with a loss near zero. Before a host fails, the
-    stage is therefore computed again in bfloat16, and the tolerance grows by the difference.
+    stage is therefore computed again in bfloat16, and the tolerance grows by the difference. It
+    grows less for a host whose parameter gradient shows that it computes more precisely.
     """
     x, feedback, claimed = _decode_untrusted(replay.run, boundary, evidence)
     tolerance = Tolerance.of(replay.run)
@@ -56,11 +59,18 @@ def verdict_untrusted(replay: StageReplay, boundary: Boundary, evidence: Evidenc
         _shown(errors),
         _shown(coded),
     )
+    factor = _ROUNDING_FACTOR * _rounding_share(error=errors[-1], effect=rounding[-1])
     is_wrong = any(
-        error > math.hypot(max(limit, own), _ROUNDING_FACTOR * effect)
+        error > math.hypot(max(limit, own), factor * effect)
         for error, limit, own, effect in zip(errors, limits, coded, rounding, strict=True)
     )
     return "failed" if is_wrong else "unclear"
+
+
+def _rounding_share(*, error: float, effect: float) -> float:
+    """Return how much of bfloat16's rounding a host may have, judged by its parameter gradient."""
+    precise = _PRECISE_SHARE * effect
+    return error / precise if error < precise else 1.0
 
 
 def _shown(deviations: Sequence[float]) -> str:
