@@ -2,6 +2,7 @@
 
 import threading
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 import torch
@@ -13,6 +14,7 @@ from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.pipeline.audits.messages import Subject, Trace
 from murmura.swarm.inputs.huggingface.meta import meta_parameters
+from murmura.swarm.pipeline.audits import verdict as verdicts
 from murmura.swarm.pipeline.audits.replay import StageReplay
 from murmura.swarm.pipeline.audits.traces import Evidence
 from murmura.swarm.pipeline.audits.verdict import verdict_untrusted
@@ -147,3 +149,16 @@ def test_other_threads_build_real_parameters_while_an_audit_loads_its_layers():
         other.join()
         built.append(torch.nn.Linear(2, 2))
     assert [layer.weight.is_meta for layer in built] == [False, True]
+
+
+@pytest.mark.parametrize("pipeline", ["adapters"], indirect=True)
+def test_rounding_excuses_only_a_host_whose_parameter_gradient_shows_it(pipeline):
+    evidence = pipeline.evidence(SOUND)[2]
+
+    def verdict(errors, rounding):
+        with mock.patch.object(verdicts, "_deviations", side_effect=[errors, rounding, rounding]):
+            return pipeline.verdict(evidence)
+
+    assert verdict([0.0, 0.33, 0.0], rounding=[0.0, 0.24, 0.11]) == "failed"
+    assert verdict([0.0, 0.33, 0.05], rounding=[0.0, 0.24, 0.11]) == "unclear"
+    assert verdict([0.0, 0.33, 0.0], rounding=[0.0, 0.24, 0.0]) == "unclear"
