@@ -25,6 +25,7 @@ _ROUTED_MAX: Final = 64
 def score_experts(stored: StoredExperts, device: str) -> dict[str, dict[str, float | None]]:
     """Return each expert's loss on this member's validation data, and its share of those rows."""
     with explained("cannot score the experts"):
+        stored.check_base()
         task = open_validation_task(stored.run, stored.folder)
         library = stored.library(device)
         routed = Counter(_routes(library, as_corpus(task.text)))

@@ -61,9 +61,13 @@ class StoredExperts:
 
         if self._form is not None:
             return self._form
+        self.check_base()
+        return PayloadFormat(self.run)
+
+    def check_base(self) -> None:
+        """Name the damage of a downloaded base model, before a library fails on it."""
         spec = self.run.model.require(HuggingFaceSpec)
         check_download(Path(spec.folder), spec.sha256, spec.files)
-        return PayloadFormat(self.run)
 
     def experts(self) -> list[Expert]:
         """Return the current experts, and read only the files that are new since the last call."""
@@ -88,8 +92,8 @@ class StoredExperts:
         spec = run.model.require(HuggingFaceSpec)
         assert spec.lora is not None
         model_kind(spec).check(run.data)
+        self.check_base()
         folder = Path(spec.folder)
-        check_download(folder, spec.sha256, spec.files)
         module = load_whole(
             folder, Target(device), bits=spec.base_bits, tied=spec.tied, files=spec.files
         )
