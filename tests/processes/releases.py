@@ -14,9 +14,12 @@ from testkit.swarm.data.legacy.runs import legacy_run_file
 from testkit.swarm.huggingface.folders import make_folder
 
 RELEASES = {
+    "b4a5158": ("b4a5158297b3f7c4189d755c73326fc018c8ab21", "node.cli"),
     "bafd2b1": ("bafd2b13a98a178be00b92d5958168d9f5dad727", "node.cli"),
     "54ddfb1": ("54ddfb1085ade7f5a90cd7b4e463a830bfd73e4f", "murmura"),
+    "9b7ead2": ("9b7ead2ce6dfcd720a5a25d5dc2a77ef7e6547a6", "murmura"),
     "b028b7d": ("b028b7d1c097067263fa3d378cb81e4bd83f5423", "murmura"),
+    "8c3400d": ("8c3400d28f40d81f2334e475a061e50d5c2b0831", "murmura"),
 }
 """The commit of each, and the module of its command line."""
 TEXT_MODEL = '[model]\nkind = "byte-transformer"\nlayers = 3\nwidth = 32\nheads = 2\ncontext = 32\n'

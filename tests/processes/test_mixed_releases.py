@@ -37,6 +37,7 @@ TOGETHER = {
 
 @pytest.mark.parametrize("releases", ["new new old", "old old new"])
 @pytest.mark.parametrize("mode", TABLES)
+@pytest.mark.parametrize("released", ["bafd2b1", "54ddfb1", "b028b7d", "8c3400d"], indirect=True)
 def test_releases_train_together_without_protocol_faults(
     tmp_path_factory, released, mode, releases
 ):

@@ -1,18 +1,30 @@
-"""State directories that release 54ddfb1 wrote are exported unchanged, and their runs resume."""
+"""State directories that earlier releases wrote are exported unchanged, and their runs resume."""
 
+import json
 import os
 import subprocess
+from contextlib import ExitStack, contextmanager
 
 import pytest
 import torch
 from safetensors.torch import load_file
 
-from murmura.node.machine.control.local import MURMURA, LocalNode
+from murmura.node.machine.control.local import MURMURA, LocalNode, stop_all
 from testkit.patience import PATIENCE_S
-from tests.processes.releases import VARIANTS, run_file_of
+from tests.processes.releases import TEXT_MODEL, TRAINING, VARIANTS, run_file_of
 from tests.processes.releases import released as released
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
+
+RATE = 1e-3
+STEPS = 60
+TABLES = {
+    "collective": "local_steps = 10\nouter_rate = 1.0\nouter_momentum = 0.0",
+    "gossip": "batch_every_s = 0.02",
+    "moe": "grid = [2]\nk = 2\nhidden = 32",
+    "pipeline": "stages = 2\nmicrobatches = 2\nreplicas_to_start = 1",
+}
+KEEP_ALL = ("--checkpoint-every-steps", "1", "--checkpoints-kept", "1000")
 
 
 def section(status):
@@ -51,3 +63,71 @@ def test_a_released_state_is_exported_and_resumed(tmp_path_factory, released, va
         assert averaged_at[1] >= averaged_at[0] > 0
         node.wait_until(lambda status: section(status)["rounds"], PATIENCE_S)
         assert node.stop() == 0
+
+
+@contextmanager
+def trained(folder, mode, steps, *flags, **release):
+    """Yield the statuses of a run's nodes once they have reached a step, and then stop them."""
+
+    def has_trained(status):
+        return (status["services"].get(mode, {}).get("step") or 0) >= steps
+
+    with ExitStack() as stack:
+        nodes, source = [], ("--run", str(folder / "run.toml"))
+        for number in range(2 if mode == "pipeline" else 1):
+            node = LocalNode(folder / f"n{number}", *source, "--threads", "1", *flags, **release)
+            nodes.append(stack.enter_context(node))
+            node.wait_ready(PATIENCE_S)
+            source = ("--join", nodes[0].ask("invite")["invite"])
+            source += ("--data", str(folder / "text.txt"))
+        yield [node.wait_until(has_trained, PATIENCE_S) for node in nodes]
+        assert stop_all(nodes) == dict.fromkeys(nodes, 0)
+
+
+def checkpoints(folder):
+    """Return the checkpoints of all nodes, earliest first."""
+    listings = (
+        subprocess.check_output([*MURMURA, "checkpoints", "list", "--json", "--state-dir", node])
+        for node in folder.glob("n[0-9]")
+    )
+    found = [one for listing in listings for one in json.loads(listing)["checkpoints"]]
+    return sorted(found, key=lambda one: one["step"])
+
+
+def weights(checkpoint):
+    tensors = sorted(load_file(checkpoint["path"]).items())
+    return torch.cat([value.flatten() for name, value in tensors if name.startswith("parameters/")])
+
+
+def identities(statuses):
+    return [(status["run"]["run_id"], status["node"]["peer_id"]) for status in statuses]
+
+
+@pytest.mark.parametrize("mode", TABLES)
+def test_every_part_continues_from_its_stored_weights(tmp_path_factory, released, mode):
+    folder = tmp_path_factory.mktemp("s")
+    (text := folder / "text.txt").write_text("".join(f"{n} bottles\n" for n in range(5000)))
+    describe = [*released["command"], "config", "data", text]
+    data = subprocess.check_output(describe, env=released["environ"], text=True)
+    (folder / "run.toml").write_text(
+        f'name = "stored"\nmode = "{mode}"\n{data}{TEXT_MODEL}{TRAINING}'
+        f"[optimizer]\nlr = {RATE}\n[{mode}]\n{TABLES[mode]}\n"
+    )
+    with trained(folder, mode, STEPS, **released) as statuses:
+        before = identities(statuses)
+    earlier = checkpoints(folder)
+    stored = {one["part"]: (one["step"], weights(one)) for one in earlier}
+    assert stored
+
+    with trained(folder, mode, earlier[-1]["step"] + 25, *KEEP_ALL) as statuses:
+        assert identities(statuses) == before
+    known = {one["path"] for one in earlier}
+    first_new = {
+        one["part"]: one for one in reversed(checkpoints(folder)) if one["path"] not in known
+    }
+    for part, (step, stored_weights) in stored.items():
+        steps = first_new[part]["step"] - step
+        assert 0 <= steps <= STEPS // 3, part
+        # Adam moves a weight by about the rate in each step.
+        distance = (weights(first_new[part]) - stored_weights).abs().max()
+        assert distance <= 2 * RATE * steps, part
