@@ -11,8 +11,10 @@ PEERS: Final = 8
 STEPS: Final = 400
 TARGET: Final = 90.0
 """Accuracy in percent, over all live peers."""
-BATCH_EVERY_S: Final = 0.1
-"""A batch takes only 1 ms. At this pace, eight nodes on two cores can push after every batch."""
+BATCH_EVERY_S: Final = 0.25
+"""A batch takes 1 ms, but eight nodes push 56 models after it. Two slow cores need this long, and
+late pushes would slow down learning.
+"""
 
 
 def make_plan(run_file: Path, *, steps: int, planted: bool = False) -> Plan:
@@ -36,7 +38,7 @@ partitions = {PEERS}
 
 [model]
 kind = "mlp"
-layers = 5
+layers = 6
 width = 64
 
 [training]
@@ -46,8 +48,9 @@ evaluate_every = 10
 
 [optimizer]
 kind = "sgd"
-lr = 0.02
+lr = 0.04
 lr_min = 0.0002
+weight_decay = 0.002
 
 [gossip]
 batch_every_s = {BATCH_EVERY_S}

@@ -23,7 +23,9 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.training.learner.task import ClassificationTask, ShuffledBatches, open_task
 
 PLAIN_STEPS: Final = 3.5
-"""The plain run's step cap, as a multiple of ours. A missed target counts as the last step."""
+"""The plain run's schedule, as a multiple of ours, so that its rate is still high when it learns."""
+PLAIN_CAP: Final = 1.25
+"""Where the plain run stops, as a multiple of our steps. A missed target counts as that step."""
 PLAIN: Final = {"correct": False, "clip": False, "variance_factor": 0.0, "own_share": 0.5}
 """Plain gossip averaging, the paper's baseline: no correction, refusals or clipping."""
 
@@ -47,7 +49,7 @@ def main(run_file: Path, events: Events, models: list[Path]) -> None:
             "accuracy_reference": reference,
             "accuracy_alone_mean": statistics.fmean(alone),
             "plain_exchanges": plain_at,
-            "plain_exchanges_cap": PLAIN_STEPS * run.training.steps,
+            "plain_exchanges_cap": PLAIN_CAP * run.training.steps,
             "plain_accuracy": plain_final,
         }
     )
@@ -68,7 +70,8 @@ def _plain(run: RunSpec, task: ClassificationTask, events: Events) -> tuple[floa
     """Return plain gossip's exchanges to the target, given the demo's events, and its accuracy."""
     longer = with_training(run, steps=int(PLAIN_STEPS * run.training.steps))
     spec = dataclasses.replace(run.settings(GossipSpec), neighbours_to_start=0, **PLAIN)  # type: ignore[arg-type]
-    course = SimulatedSwarm(longer, task, spec, peers=PEERS, seed=run.seed).play(events)
+    swarm = SimulatedSwarm(longer, task, spec, peers=PEERS, seed=run.seed)
+    course = swarm.play(events, steps_max=PLAIN_CAP * run.training.steps)
     return course.first_at(TARGET), course.accuracy[-1]
 
 

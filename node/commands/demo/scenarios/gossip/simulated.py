@@ -8,6 +8,7 @@ from __future__ import annotations
 import hashlib
 import heapq
 import itertools
+import math
 import random
 import statistics
 from collections.abc import Callable
@@ -135,15 +136,18 @@ class SimulatedSwarm:
             self._open(peer, founds=True)
         self._tell_all()
 
-    def play(self, events: Events | None = None, *, look_every: int = 10) -> Course:
-        """Run until every live peer has trained all its batches."""
+    def play(
+        self, events: Events | None = None, *, look_every: int = 10, steps_max: float = math.inf
+    ) -> Course:
+        """Run until every live peer has trained all its batches, or their mean is `steps_max`."""
         course = Course()
         looked = -1
         killed = joined = events is None
         while self._heap and not all(self._core(peer).finished for peer in self._living()):
             self._now_s, _, action = heapq.heappop(self._heap)
             action()
-            step = self._step()
+            if (step := self._step()) >= steps_max:
+                break
             if step // look_every > looked:
                 looked = step // look_every
                 self._look(course)
