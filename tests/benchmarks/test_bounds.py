@@ -3,8 +3,10 @@
 import importlib
 import json
 import math
+import multiprocessing
 import re
 import time
+from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -68,15 +70,27 @@ def test_a_printed_report_keeps_its_digits_and_names_failures_on_stderr(capsys):
     assert printed.err == "figure is 1.2345678, below 10\n"
 
 
-@pytest.mark.parametrize("module", WITH_RECORDS)
-def test_every_record_has_a_goal_and_passes_while_a_worse_result_fails(module):
-    """Without a goal, nothing would be compared with it."""
+@pytest.fixture(scope="module")
+def child():
+    """Importing `gpu_cost` installs the simulated GPU, which later tests would find."""
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        yield pool
+
+
+def bounds_of(module):
     tables = vars(importlib.import_module(module))
 
     def merged(suffix):
         return {k: v for name in tables if name.endswith(suffix) for k, v in tables[name].items()}
 
-    at_least, at_most, records = map(merged, ("AT_LEAST", "AT_MOST", "RECORDS"))
+    return [merged(suffix) for suffix in ("AT_LEAST", "AT_MOST", "RECORDS")]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("module", WITH_RECORDS)
+def test_every_record_has_a_goal_and_passes_while_a_worse_result_fails(child, module):
+    """Without a goal, nothing would be compared with it."""
+    at_least, at_most, records = child.submit(bounds_of, module).result()
     assert records
     assert set(records) <= {*at_least, *at_most}
     for key, record in records.items():
