@@ -250,14 +250,17 @@ class Ledger:
     def merge_untrusted(self, reports: Mapping[PeerID, ContributionsReport]) -> None:
         """Fill in the work that this node has missed."""
         higher: dict[PeerID, list[Entry]] = defaultdict(list)
+        claims: list[Entry] = []
         for sender, report in reports.items():
             for entry in report.entries:
                 # Reports cannot fill the table and so exclude members that this node sees.
                 if self._is_ahead(entry) or not self._admit(entry.peer, entry.joined, REPORTED_MAX):
                     continue
-                self._merge_details(entry, first_hand=entry.peer == sender)
+                self._merge_details(entry)
                 current = self._brought_forward(entry)
-                if entry.peer != sender and self._gain(current) > _ROUNDING:
+                if entry.peer == sender:
+                    claims.append(current)
+                elif self._gain(current) > _ROUNDING:
                     higher[entry.peer].append(current)
         chosen = {peer: min(found, key=self._gain) for peer, found in higher.items()}
         for peer, gain in self._fit({p: self._gain(e) for p, e in chosen.items()}).items():
@@ -266,12 +269,20 @@ class Ledger:
                 phase, step = max(ours.position, chosen[peer].position)
                 self._update(peer, samples=ours.samples + gain, phase=phase, step=step)
                 self._totals[peer].add(self._step_in_phase(chosen[peer]), gain)
+        for claim in claims:
+            self._note_claim(claim)
         self.rename({sender: report.name for sender, report in reports.items()})
 
-    def _merge_details(self, entry: Entry, *, first_hand: bool) -> None:
+    def _note_claim(self, claim: Entry) -> None:
+        """A member's accepted work is unconfirmed too, if those who recorded it have gone."""
+        gain = self._gain(claim)
+        unwitnessed = gain if gain > _ROUNDING else 0.0
+        self._update(claim.peer, unconfirmed=claim.unconfirmed + unwitnessed)
+
+    def _merge_details(self, entry: Entry) -> None:
         ours = self._entries[entry.peer]
         is_new = ours == Entry(peer=entry.peer, joined=entry.joined)
-        if first_hand or is_new or entry.peer in self._claims_dropped:
+        if is_new or entry.peer in self._claims_dropped:
             self._claims_dropped.discard(entry.peer)
             self._update(entry.peer, unconfirmed=entry.unconfirmed)
         self._update(entry.peer, joined=min(ours.joined, entry.joined))

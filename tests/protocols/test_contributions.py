@@ -82,6 +82,21 @@ def test_a_claim_about_oneself_is_unconfirmed_and_bounded():
 
 
 @pytest.mark.parametrize(("stepping", "each"), [("shared", 6), ("parallel", 12)])
+def test_work_whose_witnesses_have_gone_is_unconfirmed_until_one_returns(stepping, each):
+    survivor, witness, replacement = (ledger_of(peer, stepping) for peer in (A, B, C))
+    for step in range(1, 11):
+        for ledger in (survivor, witness):
+            ledger.accept(step, {A: each, B: each})
+    for ledger in (survivor, replacement):
+        ledger.accept(11, {A: each, C: each})
+    replacement.merge_untrusted({A: report(survivor)})
+    assert table(replacement)[A] == (each, 10 * each)
+    assert table(replacement)[B] == (10 * each, 0)
+    replacement.merge_untrusted({A: report(survivor), B: report(witness)})
+    assert table(replacement)[A] == (11 * each, 0)
+
+
+@pytest.mark.parametrize(("stepping", "each"), [("shared", 6), ("parallel", 12)])
 @pytest.mark.parametrize("claim", [0, 1e9])
 def test_no_report_changes_a_complete_record(stepping, each, claim):
     ledger = ledger_of(B, stepping)
