@@ -837,10 +837,10 @@ class PipelinePeer:
         if tensors is not None:
             holds = await self.state.resume(claim.stage, tensors, record.epoch)
         log.warning(
-            "term %s started: step=%d members=%d",
-            shown(record.epoch),
+            "the run continues from checkpoints: step=%d members=%d term=%s",
             record.step,
             len(record.members),
+            shown(record.epoch),
         )
         self.ledger = self._new_ledger(holds, begins_with=record)
         self._beginning = False

@@ -137,7 +137,7 @@ def test_a_host_that_joins_in_a_later_term_than_the_last_step_exports_the_model(
             await node.kill()
         for node in nodes:
             node.start()
-        await world.until(lambda: any("term 1 started" in line for line in owner.log))
+        await world.until(lambda: any("continues from checkpoints" in line for line in owner.log))
         await run.join(late := world.node("c"), owner, "--stage 1")
         await world.until(lambda: late.progress.finished)
         await trio.sleep(30)

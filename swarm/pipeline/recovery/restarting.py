@@ -280,8 +280,11 @@ class Restarting:
             case WriteVote():
                 self._send.send_nowait(effect)
             case NoteTerm(record):
-                term = shown(record.epoch)
-                log.warning("term %s started without this node: step=%d", term, record.step)
+                log.warning(
+                    "the run has continued from checkpoints without this node: step=%d term=%s",
+                    record.step,
+                    shown(record.epoch),
+                )
                 self._note(record)
             case Begin(record, offer):
                 self._begin(record, offer)

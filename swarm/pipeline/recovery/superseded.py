@@ -84,7 +84,7 @@ class Superseded:
         (step, steps), self._last_return = self._last_return, None
         is_kept = self._kept is not None and (self._kept.step, self._kept.steps) == (step, steps)
         if steps >= self._steps_min and not is_kept:
-            self._unkept = (f"{_went_back(step, steps)}, which this node had not stored",)
+            self._unkept = (f"{_went_back(step, steps)}; this node has no checkpoint of them",)
             log.warning("%s", *self._unkept)
 
     async def _keep(self, newest: Record, compute: ComputeThread) -> None:

@@ -38,5 +38,5 @@ def test_lost_steps_are_reported_without_a_checkpoint_of_them(reached, is_undoin
             nursery.cancel_scope.cancel()
 
     trio.run(resume)
-    notice = "the run went back 5 steps from step 25, which this node had not stored"
+    notice = "the run went back 5 steps from step 25; this node has no checkpoint of them"
     assert superseded.warnings == ((notice,) if warns else ())
