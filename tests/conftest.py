@@ -22,12 +22,13 @@ settings.load_profile("murmura")
 
 @pytest.fixture(autouse=True)
 def _restore_logging():
-    """Entry points configure the root logger, which must not affect the next test in this process."""
+    """Entry points and simulations configure logging, which must not affect the next test."""
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
     yield
     root.handlers[:] = handlers
     root.setLevel(level)
+    logging.disable(logging.NOTSET)
 
 
 def pytest_make_parametrize_id(val, argname):
