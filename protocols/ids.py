@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Final
 
 _ALPHABET: Final = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
@@ -36,6 +37,10 @@ def base58_decode(text: str) -> bytes:
     return b"\0" * zeros + value.to_bytes((value.bit_length() + 7) // 8, "big")
 
 
+_peer_text: Final = lru_cache(maxsize=4096)(base58_encode)
+"""Every status names each peer many times, and the encoding divides a large integer per digit."""
+
+
 class PeerID(bytes):
     """The multihash of a peer's public key. Ordered and hashed as bytes, printed in base58."""
 
@@ -65,7 +70,7 @@ class PeerID(bytes):
         return bytes(self[6:])
 
     def __str__(self) -> str:
-        return base58_encode(self)
+        return _peer_text(self)
 
     def __repr__(self) -> str:
         return f"PeerID({self})"

@@ -43,6 +43,7 @@ class ExpertSnapshots:
         spool: Path | None = None,
     ) -> None:
         self._context = context
+        self._run_id = context.run.run_id  # each access hashes the run
         self._server = server
         self._compute = compute
         self._codec = codec
@@ -79,8 +80,7 @@ class ExpertSnapshots:
         uid = expert.uid
         version, tensors = await self._compute.run_own(part_of(expert).snapshot)
         snapshot = await self._made(uid, expert.epoch, version, tensors)
-        context = self._context
-        offer = sign(context.signer, context.run.run_id, uid, expert.epoch, snapshot)
+        offer = sign(self._context.signer, self._run_id, uid, expert.epoch, snapshot)
         return Held(offer, snapshot)
 
     async def _made(
@@ -250,5 +250,5 @@ class ExpertSnapshots:
         return kept | {of.uid: (part_of(of), self._compute) for of in self._server.hosted}
 
     def is_signed(self, offer: SnapshotOffer) -> bool:
-        signed = signed_bytes(self._context.run.run_id, offer)
+        signed = signed_bytes(self._run_id, offer)
         return self._context.verify(offer.host, signed, offer.signature)
