@@ -30,7 +30,7 @@ class GossipFigures(result.DemoFigures):
     """The mean over the surviving peers' exported models."""
     accuracy_min: float
     accuracy_reference: float
-    """For one model trained on as many samples as one peer, sampled from all data."""
+    """The mean of models trained on as many samples as one peer, sampled from all data."""
     accuracy_alone_mean: float
     """For peers trained only on their own shard, for as many batches."""
     exchanges_to_target: float | None

@@ -22,6 +22,8 @@ from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import RunSpec
 from murmura.swarm.training.learner.task import ClassificationTask, ShuffledBatches, open_task
 
+REFERENCE_RUNS: Final = 5
+"""The order of the samples alone moves one run's accuracy by a point."""
 PLAIN_STEPS: Final = 3.5
 """The plain run's schedule, as a multiple of ours, so that its rate is still high when it learns."""
 PLAIN_CAP: Final = 1.25
@@ -38,7 +40,7 @@ def main(run_file: Path, events: Events, models: list[Path]) -> None:
     tell({"doing": "testing the models of the swarm"})
     found = [task.evaluate(exported_module(run, task, model)).accuracy or 0.0 for model in models]
     tell({"doing": "training on all data in one process"})
-    reference = _train(run, task, part=None, salt=b"reference")
+    reference = [_train(run, task, part=None, salt=bytes([n])) for n in range(REFERENCE_RUNS)]
     tell({"doing": "training on each partition alone"})
     alone = [_train(run, task, part=part, salt=b"alone") for part in range(task.partitions)]
     tell({"doing": "the same swarm without the correction, in virtual time"})
@@ -46,7 +48,7 @@ def main(run_file: Path, events: Events, models: list[Path]) -> None:
     tell(
         {
             "accuracies": found,
-            "accuracy_reference": reference,
+            "accuracy_reference": statistics.fmean(reference),
             "accuracy_alone_mean": statistics.fmean(alone),
             "plain_exchanges": plain_at,
             "plain_exchanges_cap": PLAIN_CAP * run.training.steps,
