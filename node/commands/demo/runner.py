@@ -14,7 +14,7 @@ from murmura.node.commands.demo.cluster import ClusterT, Snapshot, View
 from murmura.node.commands.demo.result import DemoFigures, Options, Result
 from murmura.node.commands.demo.screen import Screen
 from murmura.node.commands.demo.story import NODE_FLAGS, export_models
-from murmura.node.commands.demo.watching import STILL_S, Watch
+from murmura.node.commands.demo.watching import EVERY_S, STILL_S, Watch
 
 BaselineT = TypeVar("BaselineT")
 FiguresT = TypeVar("FiguresT", bound=DemoFigures)
@@ -45,6 +45,8 @@ class Swarm(Generic[ClusterT]):
     is_done: Callable[[ClusterT], bool]
     still_s: float = STILL_S
     """The time without progress after which the wait for `is_done` fails."""
+    poll_every_s: float = EVERY_S
+    """The interval of the polls while it trains."""
     exporters: Callable[[ClusterT], Sequence[Snapshot]] = lambda cluster: cluster.up[:1]
     on_poll: Callable[[ClusterT], object] = lambda cluster: None
     on_done: Callable[[Watch[ClusterT]], object] = lambda watch: None
@@ -125,8 +127,13 @@ def train(swarm: Swarm[ClusterT], folder: Path, screen: Screen) -> Outcome[Clust
         began_s = time.monotonic()
         watch.on_poll = swarm.on_poll
         for fault in swarm.faults:
-            _inject(watch, fault)
-        cluster = watch.until(swarm.is_done, what="the end of training", still_s=swarm.still_s)
+            _inject(watch, fault, swarm.poll_every_s)
+        cluster = watch.until(
+            swarm.is_done,
+            what="the end of training",
+            every_s=swarm.poll_every_s,
+            still_s=swarm.still_s,
+        )
         training_s = time.monotonic() - began_s
         swarm.on_done(watch)
         models = export_models(watch, folder, swarm.exporters(cluster))
@@ -138,6 +145,6 @@ def train(swarm: Swarm[ClusterT], folder: Path, screen: Screen) -> Outcome[Clust
     )
 
 
-def _inject(watch: Watch[Any], fault: Fault[Any]) -> None:
-    watch.until(lambda cluster: cluster.position >= fault.step, what="training")
+def _inject(watch: Watch[Any], fault: Fault[Any], every_s: float) -> None:
+    watch.until(lambda cluster: cluster.position >= fault.step, what="training", every_s=every_s)
     fault.finding = fault.inject(watch)

@@ -8,6 +8,8 @@ from murmura.node.commands.demo import runner
 from murmura.node.commands.demo.result import Options
 from murmura.node.commands.demo.scenarios.collective import attacked
 from murmura.node.commands.demo.scenarios.moe import scenario as moe
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.host.paths import Paths
 
 
 @pytest.mark.parametrize(
@@ -39,3 +41,19 @@ def test_the_result_is_that_of_the_disturbed_swarm(
     assert {key: result.figures[key] for key in expected} == expected
     assert result.figures["loss"] == float((tmp_path / "model").read_text()) == 2.0
     assert disturbed in result.wrong
+
+
+def test_both_moe_swarms_have_the_same_identities_and_so_the_same_batches(tmp_path, monkeypatch):
+    peers = []
+
+    def start_nodes(watch, run_file, count, *, role):
+        for number in range(1, count + 1):
+            (state := watch.folder / f"n{number}").mkdir(exist_ok=True)
+            peers.append(Identity.load_or_create(Paths(state, state).identity).peer_id)
+
+    monkeypatch.setattr(moe, "start_nodes", start_nodes)
+    for swarm in moe.MoeDemo(Options(), tmp_path, mock.Mock()).swarms():
+        (folder := tmp_path / swarm.name).mkdir()
+        swarm.start(mock.MagicMock(folder=folder))
+    assert len(set(peers)) == moe.NODES
+    assert peers[: moe.NODES] == peers[moe.NODES :]

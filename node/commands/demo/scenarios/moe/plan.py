@@ -25,6 +25,7 @@ def make_plan(run_file: Path, *, data: str, steps: int, planted: bool = False) -
 
 
 def _run_text(data: str, steps: int) -> str:
+    """Snapshots and lookups are rare: on slow cores, those of five nodes would crowd out training."""
     return f"""\
 name = "experts"
 mode = "moe"
@@ -42,6 +43,7 @@ context = 64
 kind = "adamw"
 lr = 0.01
 lr_min = 0.001
+warmup_steps = {steps // 4}
 
 [training]
 batch = 8
@@ -56,7 +58,7 @@ hidden = 256
 nodes_to_start = {NODES}
 expert_steps = {NODES * steps}
 expert_rate = 0.4
-snapshot_every_s = 3
+snapshot_every_s = 10
 announced_s = 30
-refresh_s = 1
+refresh_s = 5
 """

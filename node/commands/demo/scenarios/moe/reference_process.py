@@ -61,7 +61,7 @@ class LocalTask(TextTask):
 
 def main(run_file: Path, peers: list[PeerID], models: list[Path]) -> None:
     """Print progress and the comparison."""
-    torch.set_num_threads(2)
+    torch.set_num_threads(1)  # an expert's matrices are too small for more
     run = with_training(read_run_file(run_file), evaluation_samples=HELD_OUT)
     task = LocalTask(run, open_text(run))
     tell({"doing": "testing the models of the swarm"})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -17,11 +18,16 @@ from murmura.node.commands.demo.scenarios.moe.plan import NODES, STEPS, make_pla
 from murmura.node.commands.demo.screen import Screen
 from murmura.node.commands.demo.story import join_late, kill_last, start_nodes, until_all_train
 from murmura.node.commands.demo.watching import Watch
+from murmura.node.machine.host.paths import Paths
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec
 
 REFERENCE: Final = "murmura.node.commands.demo.scenarios.moe.reference_process"
+_CALM: Final = "calm"
+_DISTURBED: Final = "kill"
 _LATE: Final = f"n{NODES + 1}"
+_POLL_EVERY_S: Final = 1.0
+"""A status lists every expert. Four per second take a tenth of a node's event loop."""
 
 
 class MoeDemo(Scenario[MoeCluster, dict[str, Any], MoeFigures]):
@@ -36,10 +42,16 @@ class MoeDemo(Scenario[MoeCluster, dict[str, Any], MoeFigures]):
 
     def swarms(self) -> Iterator[Swarm[MoeCluster]]:
         shown = view(self.steps, self._experts)
-        calm = Swarm(name="calm", view=shown, start=self._start, is_done=self._is_done)
+        calm = Swarm(
+            name=_CALM,
+            view=shown,
+            start=self._start,
+            is_done=self._is_done,
+            poll_every_s=_POLL_EVERY_S,
+        )
         yield calm
         faults = (Fault(self.plan.kill_at, self._kill), Fault(self.plan.join_at, _join))
-        yield replace(calm, name="kill", faults=faults)
+        yield replace(calm, name=_DISTURBED, start=self._start_again, faults=faults)
 
     def _start(self, watch: Watch[MoeCluster]) -> None:
         self.screen.say(f"start: {NODES} nodes, {self._experts} experts between them")
@@ -47,6 +59,14 @@ class MoeDemo(Scenario[MoeCluster, dict[str, Any], MoeFigures]):
         until_all_train(watch)
         loads = ", ".join(str(snapshot.hosted) for snapshot in watch.look().up)
         self.screen.say(f"training: {NODES} nodes host {loads} experts")
+
+    def _start_again(self, watch: Watch[MoeCluster]) -> None:
+        """Reuse the identities, which select the batches: other batches alone move the loss by 1%."""
+        for number in range(1, NODES + 1):
+            first, second = (self.folder / swarm / f"n{number}" for swarm in (_CALM, _DISTURBED))
+            second.mkdir(mode=0o700)
+            shutil.copy(Paths(first, first).identity, second)
+        self._start(watch)
 
     def _kill(self, watch: Watch[MoeCluster]) -> None:
         kill_last(watch, lambda victim: f"with {victim.hosted} experts")
