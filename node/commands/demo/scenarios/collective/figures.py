@@ -9,7 +9,7 @@ from typing import ClassVar, Final
 from murmura.node.commands.demo import result
 
 LOSS_RATIO_MAX: Final = 1.10
-"""Loose, as there are only forty rounds, one of four peers is dead for a tenth of the run, and the
+"""Loose, as there are only forty rounds, one of four peers is absent for a third of the run, and the
 joining peer starts with its own optimizer. benchmarks.collective bounds the gap for long runs.
 """
 BYTES_RATIO_MIN: Final = 100.0

@@ -44,7 +44,7 @@ evaluation_samples = 64
 kind = "adamw"
 lr = 1e-2
 lr_min = 1e-3
-warmup_steps = 20
+warmup_steps = {steps // 8}
 
 [collective]
 local_steps = 30
