@@ -80,8 +80,8 @@ def command(
 ) -> int:
     """Train a small model on several local nodes, killing some along the way.
 
-    Takes two to five minutes on two cores, and moe five to twelve, as it trains two swarms. Leaves
-    no processes behind. Exits with code 0 if the result is correct, regardless of the time taken:
+    Takes two to five minutes on two cores, and moe about eight, as it trains two swarms. Leaves no
+    processes behind. Exits with code 0 if the result is correct, regardless of the time taken:
 
     pipeline: the model matches single-process training on the same batches, and every microbatch
     was counted exactly once.
