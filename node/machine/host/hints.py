@@ -12,7 +12,9 @@ from typing import Final
 
 from murmura.protocols.shown import shown
 
-_QUOTED: Final = re.compile(r"`(murmura [^`\n]+)`")
+_QUOTED: Final = re.compile(
+    r"(?P<member>(?:that|another) member [\w ]{,16})?`(?P<command>murmura [^`\n]+)`(?P<one> on one\b)?"
+)
 _NEEDS_NO_NODE: Final = re.compile(
     r"murmura (config data|demo|generate|help|new|plan|run --help|service(?! install)|version)\b"
 )
@@ -32,8 +34,13 @@ _CREATING: Final = re.compile(r"^murmura (?:new|run) (?:PATH|TEXT)(?!.*--join)(.
 
 
 def complete_hints(message: str) -> str:
-    """Apply `complete_command` to each command in backticks."""
-    return _QUOTED.sub(lambda match: f"`{complete_command(match[1])}`", message)
+    """Apply `complete_command` to each command in backticks, unless it is for another member."""
+
+    def completed(match: re.Match[str]) -> str:
+        is_for_another_member = match["member"] or match["one"]
+        return match[0] if is_for_another_member else f"`{complete_command(match['command'])}`"
+
+    return _QUOTED.sub(completed, message)
 
 
 def complete_command(command: str) -> str:

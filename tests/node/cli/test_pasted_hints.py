@@ -39,6 +39,20 @@ def test_a_hint_repeats_the_flags_that_it_needs(typed, line, hint, added):
     assert complete_hints(f"try `murmura {hint}`") == f"try `murmura {hint}{added}`"
 
 
+@pytest.mark.parametrize(
+    "hint",
+    [
+        "amend on that member with `murmura amend --key FILE`",
+        "give another member a copy for `murmura run --model DIR`",
+        "run `murmura run --new-epoch` on one of them",
+    ],
+)
+def test_a_hint_for_another_member_does_not_get_this_nodes_directory(typed, hint):
+    typed("amend --state-dir a")
+    completed = complete_hints(f"{hint}; see `murmura status`")
+    assert completed == f"{hint}; see `murmura status --state-dir a`"
+
+
 def test_the_flags_go_to_exactly_the_commands_that_take_them(typed):
     flags = "--state-dir a --runtime-dir b --config c"
     typed(f"run {flags}")
