@@ -81,7 +81,7 @@ def _costs(run: RunSpec, config: NodeConfig, storage: Storage) -> Iterator[str]:
         if storage.download_bytes_max > storage.download_bytes:
             size += f" to {size_text(storage.download_bytes_max)},"
         needs.append(f"Download: {size} and the data.")
-    disk = storage.download_bytes or 0
+    disk = max(storage.download_bytes or 0, storage.download_bytes_max)
     if storage.checkpoint_bytes and (model := run.model.transformer):
         disk += DiskUse.of(run, model, config.checkpoints_kept).state_bytes
     if disk:

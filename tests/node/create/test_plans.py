@@ -193,6 +193,13 @@ def test_join_forecasts_the_disk_as_train_does():
     assert any(size in note for note in planned.notes if note.topic is Topic.DISK)
 
 
+def test_join_forecasts_the_disk_for_the_largest_download():
+    run = plan(FAQ, MACHINES["4090"], stages=3).run
+    storage = Storage(10**9, checkpoint_bytes=0, download_bytes_max=3 * 10**9)
+    needs = next(lending._costs(run, NodeConfig(), storage))
+    assert needs.endswith("Download: 1.0 GB to 3.0 GB, and the data. Disk: about 3.0 GB.")
+
+
 def test_a_pipeline_packs_as_many_rows_as_its_cards_and_links_repay():
     def rows(gpu, mbit_s):
         planned = plan(
