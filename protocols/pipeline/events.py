@@ -65,6 +65,11 @@ class LedgerSettings:
         """The heartbeat interval. A peer is suspected after four missed heartbeats."""
         return self.silence_s / 4
 
+    @property
+    def election_s(self) -> float:
+        """Enough time to notice a dead leader and replace it, also while the run is idle."""
+        return 2 * max(self.calm_pace * self.silence_s, self.backlog_s)
+
 
 # --- events ---
 

@@ -66,7 +66,11 @@ async def leave_for_good(
             raise NotReadyError("this node has not rejoined the run yet")
         _refuse_if_any(copying.remaining)
         _check_ready(peer, copying)
-        return await leave(peer, copying, left)
+        handover = await leave(peer, copying, left)
+        # If the leader has just died, only its successor can release this member.
+        with trio.move_on_after(peer.settings.election_s):
+            await left.wait()
+        return handover
     finally:
         copying.departing = False
 

@@ -16,6 +16,7 @@ from murmura.swarm.results.export.identity import model_hash
 from murmura.swarm.runtime.calls import Refusal
 from murmura.swarm.runtime.state.final import FINAL, write_final
 from testkit.world.kinds import KINDS, Run
+from testkit.world.relay import Relay
 from testkit.world.world import play
 
 pytestmark = pytest.mark.slow
@@ -166,6 +167,29 @@ def test_a_newcomer_says_how_a_finished_pipeline_without_a_quorum_admits_it():
         await world.until(lambda: late.progress.finished)
         await late.output(f"export {late.files}/model")
         assert weights(late.files / "model") == weights(owner.files / "model")
+
+    play(scenario)
+
+
+def test_a_member_that_leaves_a_finished_pipeline_outwaits_the_death_of_its_leader():
+    """Through a relay, only the slow heartbeats of an idle run reveal the death."""
+
+    async def scenario(world):
+        token = Relay(world.internet).token.to_text()
+        run = short_run(world, "pipeline")
+        nodes = await run.start(a=f"--relay-token {token}", b="", c="")
+        await world.until(lambda: all(node.progress.finished for node in nodes))
+        await trio.sleep(10)
+        leader_id = nodes[0].mode._peer.ledger.leader_peer
+        staying, leaving, leader = sorted(nodes, key=lambda n: (n.peer_id == leader_id, n.peer_id))
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(leaving.output, "leave")
+            await trio.sleep(0.1)
+            await leader.kill()
+        assert leaving.peer_id not in staying.mode._peer.ledger.view
+        leader.start()
+        await run.join(late := world.node("d"), staying)
+        await world.until(lambda: late.progress.finished)
 
     play(scenario)
 
