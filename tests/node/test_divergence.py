@@ -8,7 +8,7 @@ import trio
 from murmura.moe.calls.server import ExpertServer
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.divergence import HALTED
-from murmura.swarm.pipeline.stage.host import StageHost
+from murmura.swarm.pipeline.reduction.committing import Committing
 from murmura.swarm.runtime.calls import Refusal
 from testkit.node.collective_runs import finished, play, until
 from testkit.node.losses import EXPLODED, collapse_at_high_rates, inject_loss
@@ -110,16 +110,18 @@ def test_only_true_losses_halt_a_pipeline_after_a_replica_has_left(tmp_path, mon
     write_run(tmp_path, "pipeline", steps=30)
     with (tmp_path / "run.toml").open("a") as file:
         file.write("\nreplicas_to_start = 2\n")
-    loss_sum = StageHost.loss_sum
+    contribution = Committing._contribution
 
     async def script(world):
         first, staying = await start(world, "one")
 
-        def reported(host):
-            is_sound = is_false and host._ledger().me == first.peer_id
-            return loss_sum(host) if is_sound or not host.stage.version else EXPLODED
+        async def reported(committing, asked):
+            """Also from a replica that has had no microbatch in this step."""
+            gradient, loss_sum = await contribution(committing, asked)
+            is_sound = is_false and committing._reduction._me == first.peer_id
+            return gradient, loss_sum if is_sound or asked.step == 1 else EXPLODED
 
-        monkeypatch.setattr(StageHost, "loss_sum", reported)
+        monkeypatch.setattr(Committing, "_contribution", reported)
         _, leaving = await start(world, "two", joins=first)
         step = (await until(staying, lambda s: s["waiting_for"] == HALTED))["step"]
         await leaving.drain(4.0)

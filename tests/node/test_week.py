@@ -1,6 +1,7 @@
 """Pipeline, gossip and moe runs while members come and go: whole nodes on the in-memory network."""
 
 import random
+from contextlib import suppress
 
 import pytest
 import torch
@@ -9,6 +10,7 @@ from safetensors.torch import load_file
 
 from murmura.protocols.founding import ADMISSION, MODEL_HOLDER
 from murmura.protocols.moe import evidence, returning
+from murmura.swarm.mode import NotReadyError
 from testkit import virtual_time
 from testkit.node.nodes import open_world
 from testkit.node.short_runs import export, write_run
@@ -104,8 +106,16 @@ def test_stale_members_do_not_silently_erase_an_expert(tmp_path, monkeypatch, ta
         monkeypatch.setattr(returning.Returning, "may_be_further", lambda self, uid: False)
 
     async def script(week):
+        async def give_up(*names):
+            """Otherwise `a` waits, if a layer has all its experts on the others."""
+            await week.kill(*names)
+            while len(week.versions()) < 8:
+                with suppress(NotReadyError):
+                    week.mode("a").stop_waiting()
+                await trio.sleep(1)
+
         # Long enough that `a` is also ahead with experts that it began anew, not being their keeper.
-        await stale_first(week, week.kill, lead=140)
+        await stale_first(week, give_up, lead=140)
         experts = list(week.mode("a")._peer.server.hosted)
         await week.stop("a")
         before = {expert.uid: expert.hosted.version for expert in experts}
