@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import _thread
 import contextvars
+import itertools
 import math
 import queue
 import threading
@@ -49,7 +50,12 @@ def spawn(function: Callable[[], object]) -> trio.Event:
 def install() -> None:
     """Make all further threads and locks of this process take turns."""
     ends: dict[threading.Thread, trio.Event] = {}
+    numbers = itertools.count()
     send = trio._threads._send_message_to_trio
+
+    def number(thread: threading.Thread) -> int:
+        """Replaces the address as a hash: an executor joins its threads in the order of a set."""
+        return int(vars(thread).setdefault("_number", next(numbers)))
 
     def start(thread: threading.Thread) -> None:
         ends[thread] = spawn(thread.run)
@@ -64,6 +70,7 @@ def install() -> None:
     threading.Lock = threading._allocate_lock = _Lock
     threading._CRLock = None
     queue.SimpleQueue = queue._PySimpleQueue
+    threading.Thread.__hash__ = number
     threading.Thread.start = start
     threading.Thread.join = lambda thread, timeout=None: wait(_within, ends[thread], timeout)
     threading.Thread.is_alive = lambda thread: thread in ends and not ends[thread].is_set()
