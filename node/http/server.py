@@ -10,10 +10,11 @@ import trio
 from hypercorn.config import Config
 from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
-from hypercorn.typing import Framework, LifespanState
+from hypercorn.typing import ASGIFramework, LifespanState
 from hypercorn.utils import wrap_app
 
 from murmura.node.errors import BusyError, ConfigError, NodeError
+from murmura.node.http.keep_alive import announcing_closure
 from murmura.node.http.listener import CONNECTION, BoundedListener, DeadlineStream
 from murmura.node.machine.host.http_address import HttpAddress
 
@@ -34,9 +35,9 @@ async def listen(wanted: HttpAddress, *, option: str) -> tuple[trio.SocketListen
     return inner, HttpAddress(wanted.host, inner.socket.getsockname()[1])
 
 
-async def serve_app(app: Framework, listener: BoundedListener) -> None:
+async def serve_app(app: ASGIFramework, listener: BoundedListener) -> None:
     """Serve until cancelled. An application that reads request bodies must limit the time for that."""
-    wrapped = wrap_app(app, 0, "asgi")
+    wrapped = wrap_app(announcing_closure(app), 0, "asgi")
     config = _limits()
     context = WorkerContext(None)
 

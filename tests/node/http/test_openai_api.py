@@ -170,6 +170,26 @@ def test_an_oversized_body_is_refused(client, size):
         client.completions.create(model="", prompt="a" * size)
 
 
+@pytest.mark.parametrize("framing", [("Content-Length", "2"), ("Transfer-Encoding", "chunked")])
+def test_a_refusal_that_precedes_the_body_says_that_the_connection_ends(client, framing):
+    with closing(HTTPConnection(client.base_url.host, client.base_url.port, PATIENCE_S)) as http:
+        http.putrequest("POST", "/v1/completions")
+        http.putheader("Origin", "http://a.example")
+        http.putheader(*framing)
+        http.endheaders()
+        with http.getresponse() as response:
+            assert (response.status, response.will_close) == (403, True)
+
+
+def test_a_connection_serves_one_complete_request_after_another(client):
+    with closing(HTTPConnection(client.base_url.host, client.base_url.port, PATIENCE_S)) as http:
+        for request in [("GET", "/v1/models"), ("POST", "/v1/completions", '{"prompt": ""}')] * 2:
+            http.request(*request)
+            with http.getresponse() as response:
+                response.read()
+                assert (response.status, response.will_close) == (200, False)
+
+
 def test_a_full_queue_refuses_and_a_departed_client_frees_its_place(client, script, scheduler):
     script.tokens = threading.Semaphore(1)
     with client.chat.completions.create(**HELLO, stream=True) as running:
