@@ -16,6 +16,7 @@ from murmura.node.commands.cli.entry import run
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.swarm.inputs.kinds.opening import open_text
 from tests.node.cli.flags import COMMANDS, unknown_flags
+from tests.node.cli.messages import strings
 
 ROOT = Path(__file__).parents[3]
 # A command line follows code markup, a prompt or a wrapper, and ends at markup or a shell operator.
@@ -106,19 +107,6 @@ def message_faults(text: str, shown_by: list[str]) -> list[str]:
     faults = [fault for line in pattern.findall(text) for fault in line_faults(line)]
     bare = re.sub(r"`(pip|X -m pip|git|hf|docker) [^`]*`", "", pattern.sub("", text))
     return faults + [fault for name in shown_by for fault in unknown_flags(bare, name)]
-
-
-def strings(node: ast.AST, *, is_doc: bool = False) -> Iterator[tuple[int, str, bool]]:
-    """Yield (line, text, is_doc) for each string, with X in place of f-string fields."""
-    if isinstance(node, ast.Constant) and isinstance(node.value, str):
-        yield node.lineno, node.value, is_doc
-    children = list(ast.iter_child_nodes(node))
-    if isinstance(node, ast.JoinedStr):
-        parts = [part.value if isinstance(part, ast.Constant) else "X" for part in children]
-        yield node.lineno, "".join(parts), False
-        children = [part for part in children if not isinstance(part, ast.Constant)]
-    for child in children:
-        yield from strings(child, is_doc=isinstance(node, ast.Expr))
 
 
 def source_faults(path: str, source: str) -> list[str]:

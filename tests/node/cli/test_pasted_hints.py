@@ -1,5 +1,7 @@
 """A suggested command addresses the node and the run of the command that printed it."""
 
+import ast
+import inspect
 import logging
 import shlex
 import sys
@@ -8,12 +10,17 @@ import click
 import pytest
 
 from murmura.node.commands.cli.entry import run
+from murmura.node.commands.create import downloads
 from murmura.node.daemon.monitoring.terminal import _say, end_lines, first_lines
 from murmura.node.machine.host.hints import complete_command, complete_hints
 from murmura.node.machine.host.logs import TerminalFormatter
+from murmura.node.stored.amendments import continuing
 from murmura.node.stored.run.join_command import JoinCommand
+from murmura.protocols import founding
 from murmura.swarm.mode import Progress
+from murmura.swarm.pipeline.recovery import restarting
 from tests.node.cli.flags import COMMANDS, unknown_flags
+from tests.node.cli.messages import strings
 
 
 @pytest.fixture
@@ -40,17 +47,23 @@ def test_a_hint_repeats_the_flags_that_it_needs(typed, line, hint, added):
 
 
 @pytest.mark.parametrize(
-    "hint",
+    ("module", "command"),
     [
-        "amend on that member with `murmura amend --key FILE`",
-        "give another member a copy for `murmura run --model DIR`",
-        "run `murmura run --new-epoch` on one of them",
+        (continuing, "murmura amend --key FILE"),
+        (downloads, "murmura run --model DIR"),
+        (restarting, "murmura run --new-epoch"),
+        (founding, "murmura resume --force"),
     ],
 )
-def test_a_hint_for_another_member_does_not_get_this_nodes_directory(typed, hint):
+def test_a_hint_for_another_member_does_not_get_this_nodes_directory(typed, module, command):
     typed("amend --state-dir a")
-    completed = complete_hints(f"{hint}; see `murmura status`")
-    assert completed == f"{hint}; see `murmura status --state-dir a`"
+    texts = (text for _, text, _ in strings(ast.parse(inspect.getsource(module))))
+    hints = [text for text in texts if f"`{command}`" in text]
+    assert hints
+    for hint in hints:
+        completed = complete_hints(f"{hint}; see `murmura status`")
+        assert f"`{command}`" in completed
+        assert completed.endswith("`murmura status --state-dir a`")
 
 
 def test_the_flags_go_to_exactly_the_commands_that_take_them(typed):
