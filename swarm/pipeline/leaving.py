@@ -23,7 +23,7 @@ from murmura.swarm.pipeline.peer import PipelinePeer
 log = logging.getLogger(__name__)
 
 _RELEASE_S: Final = 10.0
-"""The longest wait for the record that releases a member after its handover."""
+"""The longest wait for a leader to release a member after its handover."""
 _RELEASE_SHARE: Final = 0.2
 
 
@@ -66,11 +66,7 @@ async def leave_for_good(
             raise NotReadyError("this node has not rejoined the run yet")
         _refuse_if_any(copying.remaining)
         _check_ready(peer, copying)
-        handover = await leave(peer, copying, left)
-        # If the leader has just died, only its successor can release this member.
-        with trio.move_on_after(peer.settings.election_s):
-            await left.wait()
-        return handover
+        return await leave(peer, copying, left)
     finally:
         copying.departing = False
 
@@ -121,7 +117,9 @@ async def leave(
         handover = _copied(peer, copying, member.stage)
         # Also without a copy: the others need a quorum to admit a replacement.
         peer.give_up_stage()
-        with trio.move_on_after(reserve_s):
+        # If the leader has just died, only its successor can release this member.
+        election_s = peer.settings.election_s if seconds == math.inf else 0.0
+        with trio.move_on_after(reserve_s + election_s):
             await left.wait()
         return handover
     record = peer.ledger.record
