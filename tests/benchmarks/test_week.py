@@ -115,7 +115,9 @@ def test_two_seeds_of_each_mode_break_no_invariant():
 def test_the_stored_weeks_pass_and_have_the_right_results(mode):
     done = week("--json", "--jobs", 1, "--stored", "--mode", mode)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert json.loads(done.stdout)["events"].keys() & {"results_bounded", "results_exact"}
+    events = json.loads(done.stdout)["events"]
+    assert "results_bounded" in events
+    assert ("results_exact" in events) == (mode == "pipeline")
 
 
 @pytest.mark.slow
