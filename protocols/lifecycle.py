@@ -323,13 +323,20 @@ class Lifecycle:
             self._first = False
             return []
         lonely_s = event.now_s - self._lonely_since_s
-        if self._first or self._state not in MAY_BE_ISOLATED or lonely_s < self._isolated_after_s:
+        if self._first or lonely_s < self._isolated_after_s:
+            return []
+        if self._state is LifecycleState.PAUSED:
+            return self._redial_if_due(event.now_s)
+        if self._state not in MAY_BE_ISOLATED:
             return []
         if event.others_left and self._state is not LifecycleState.JOINING:
-            # A member that returns after all may be unable to dial this node.
-            if event.now_s < self._redialled_s + self._isolated_after_s:
-                return []
-            self._redialled_s = event.now_s
-            return [Redial()]
+            return self._redial_if_due(event.now_s)
         reason = f"no peer for at least {lonely_s:.0f} s"  # shown for as long as the state lasts
         return self._enter(LifecycleState.ISOLATED, event.now_s, reason, Redial())
+
+    def _redial_if_due(self, now_s: float) -> list[Effect]:
+        """Being alone is no fault here, but a member that returns may be unable to dial this node."""
+        if now_s < self._redialled_s + self._isolated_after_s:
+            return []
+        self._redialled_s = now_s
+        return [Redial()]

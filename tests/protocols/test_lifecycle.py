@@ -204,9 +204,10 @@ def test_a_node_that_joined_while_it_was_paused_goes_on_to_sync_when_it_resumes(
     assert lifecycle.snapshot.reason == "the owner"
 
 
-def test_a_paused_node_is_never_isolated() -> None:
+def test_a_paused_node_is_never_isolated_but_still_redials() -> None:
     lifecycle = life_in(LifecycleState.PAUSED)
-    assert lifecycle.handle(PeersCounted(500, 0)) == []
+    counts = (PeersCounted(now_s, 0) for now_s in range(2, 100))
+    assert [effect for count in counts for effect in lifecycle.handle(count)] == 3 * [Redial()]
     lifecycle.handle(Resumed(1000, "the owner"))
     assert lifecycle.handle(PeersCounted(1001, 0)) == []
 

@@ -63,6 +63,20 @@ def test_the_owner_gets_the_members_model(name):
     play(scenario)
 
 
+def test_a_resting_member_finds_an_owner_that_cannot_dial_it():
+    async def scenario(world):
+        owner, friend = await finish_without_owner(world)
+        theirs = model_hash(Path("b-result"))
+        for addresses in owner.state_dir.glob("runs/*/peers.msgpack"):
+            addresses.unlink()
+        await trio.sleep(60)
+        owner.start()
+        await ends(world, owner, friend)
+        assert model_hash(Path("a-result")) == theirs
+
+    play(scenario)
+
+
 @pytest.mark.guard
 def test_an_unattended_member_gives_up_and_delivers_later_outside_its_hours():
     async def scenario(world):
