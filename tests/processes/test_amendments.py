@@ -126,7 +126,7 @@ def test_members_apply_the_amendment_of_a_paused_owner(start):
     owner, member = start("collective", steps=ENDLESS)
     until(owner, lambda status: step_of(status) > 8)
     owner.ask("pause")
-    until(owner, lambda status: status["life"]["state"] == "paused")
+    until(owner, lambda status: status["life"]["state"] == "paused" and status["network"]["peers"])
     before = step_of(member.ask("status"))
     before = step_of(until(member, lambda status: step_of(status) > before + 50))
     assert "is at step" in owner.command("amend", "--steps", str(before - 20)).stderr
