@@ -95,7 +95,7 @@ def test_a_vote_that_cannot_be_read_is_refused_and_its_node_goes_on_with_the_oth
         swarm.wait_whole()
         assert pipeline(swarm.nodes["second"])["member"]
         lines = swarm.nodes["second"].log.read_text().splitlines()
-        refused = [line for line in lines if "restarting: what this node has voted" in line]
+        refused = [line for line in lines if "restarting: the vote file cannot be used" in line]
         assert len(refused) == 1, "and its service is not begun again and again"
         run = RunID(bytes.fromhex(folder.name))
         swarm.wait(lambda: vote.read_bytes() != b"torn")
