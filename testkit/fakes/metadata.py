@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 EVENTS = "/metadata/scheduledevents?api-version=2020-07-01"
@@ -54,7 +54,8 @@ def served(answer: Callable[[str, str, dict[str, str]], tuple[int, str]]) -> Ite
             if 300 <= status < 400:
                 self.send_header("Location", body)
             self.end_headers()
-            self.wfile.write(body.encode())
+            with suppress(ConnectionError):  # the client has stopped waiting
+                self.wfile.write(body.encode())
 
         do_GET = do_PUT = _reply
 
