@@ -33,10 +33,11 @@ def simulation_pool(workers: int) -> ProcessPoolExecutor:
     The threads of a simulated world take turns. If they may change cores, they wait behind those of
     another world while their own core is idle.
     """
-    if sys.platform != "linux" or workers != len(allowed_cores()):
+    cores = allowed_cores() if sys.platform == "linux" else []
+    if workers != len(cores):
         return ProcessPoolExecutor(workers)
     free: SimpleQueue[int] = multiprocessing.SimpleQueue()
-    for core in allowed_cores():
+    for core in cores:
         free.put(core)
     return ProcessPoolExecutor(workers, initializer=_take_core, initargs=(free,))
 
