@@ -52,5 +52,6 @@ def test_the_invite_works_unchanged_and_the_others_outlast_the_founder(tmp_path,
         train_on(swarm, second)
         assert founder.stop() == 0
         train_on(swarm, third)
-        assert [peer["relayed"] for peer in second.ask("peers")["peers"]] == [False]
+        # The node may report a circuit through the founder until its next look at its connections.
+        swarm.wait(lambda: [peer["relayed"] for peer in second.ask("peers")["peers"]] == [False])
         assert swarm.check_history() > 0
