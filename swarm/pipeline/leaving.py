@@ -118,7 +118,8 @@ async def leave(
         # Also without a copy: the others need a quorum to admit a replacement.
         peer.give_up_stage()
         # If the leader has just died, only its successor can release this member.
-        election_s = peer.settings.election_s if seconds == math.inf else 0.0
+        has_deadline = seconds < math.inf
+        election_s = 0.0 if has_deadline else peer.settings.election_s
         with trio.move_on_after(reserve_s + election_s):
             await left.wait()
         return handover

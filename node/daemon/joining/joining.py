@@ -47,8 +47,6 @@ log = logging.getLogger(__name__)
 DIAL_S: Final = 10.0
 """Timeout per address. Dials are concurrent, so an unreachable address costs only this."""
 DIALS_AT_ONCE: Final = 8
-
-"""Timeout of a small request to a peer that has just responded."""
 COUNT_EVERY_S: Final = 10.0
 """Interval between peer counts. With `isolated_after_s`, it bounds the time to detect isolation."""
 REFRESH_FIRST_S: Final = 2.0
@@ -205,7 +203,11 @@ class Joining:
         self.founding_known.set()
 
     async def _dial_all(self) -> bool:
-        """Dial known peers, greet inbound ones; True if a member responded and the run is known."""
+        """Dial known peers and greet inbound ones. Return whether dialling can stop for now.
+
+        It can once a member has responded and the run is known. A paused node needs no response,
+        because the lifecycle has it redial for as long as it is alone.
+        """
         machine = self._machine
         limiter = trio.CapacityLimiter(DIALS_AT_ONCE)
         self._in_run.clear()

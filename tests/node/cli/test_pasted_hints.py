@@ -62,8 +62,7 @@ def test_a_hint_for_another_member_does_not_get_this_nodes_directory(typed, modu
     assert hints
     for hint in hints:
         completed = complete_hints(f"{hint}; see `murmura status`")
-        assert f"`{command}`" in completed
-        assert completed.endswith("`murmura status --state-dir a`")
+        assert completed == f"{hint}; see `murmura status --state-dir a`"
 
 
 def test_the_flags_go_to_exactly_the_commands_that_take_them(typed):
