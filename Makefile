@@ -100,7 +100,7 @@ test-deploy: setup ## The units under systemd, the image, the manifests and the 
 	  sh -c 'ip link set lo up && $(PYTEST) -o faulthandler_timeout=5400 $(LIVE); exit $$?'
 
 test-all: export RESUME = --resume=build/passed/$(CONTENT)
-test-all: lint ## All of the above, every process test, simulator seed and injected bug. Resumes after a break.
+test-all: lint ## All of the above but test-gpu, every process test, simulator seed and injected bug. Resumes after a break.
 	$(INSTALL) -e '.[clients]' || echo "without the extra 'clients'; its tests are skipped" >&2
 	$(PYTEST) -m "not process and not soak"
 	$(MAKE) test-processes test-install test-deploy

@@ -45,7 +45,8 @@ def test_there_is_one_version_number(machines):
     for command in ("murmura version", "python -m murmura version", "python -m node.cli version"):
         assert machines[0].run(command).split()[1] == murmura.__version__
     assert f"build {build_id()}" in machines[0].run("murmura version")
-    deploy = "".join(p.read_text() for p in (REPOSITORY / "deploy").rglob("*") if p.is_file())
+    paths = (path for name in ("deploy", ".github") for path in (REPOSITORY / name).rglob("*"))
+    deploy = "".join(path.read_text() for path in paths if path.is_file())
     assert set(re.findall(r"murmura:(\d[\d.]*)", deploy)) == {murmura.__version__}
     changelog = (REPOSITORY / "CHANGELOG.md").read_text()
     assert re.search(r"## (\S+)", changelog)[1] == murmura.__version__
