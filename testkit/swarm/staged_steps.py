@@ -16,9 +16,9 @@ def with_table(run, **keys):
     return replace(run, table=replace(run.table, **keys))
 
 
-def tuned_stages(run, device="cpu", change=0.02):
+def tuned_stages(run, device="cpu", change=0.02, **options):
     """Return the stages after a random change, without which half of the gradients would be zero."""
-    stages = [open_stage(run, stage, device, 1 << 30) for stage in range(run.table.stages)]
+    stages = [open_stage(run, s, device, 1 << 30, **options) for s in range(run.table.stages)]
     for stage in stages:
         stage.move(
             change * torch.randn(len(stage.flat), generator=torch.Generator().manual_seed(0))

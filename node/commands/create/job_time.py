@@ -67,7 +67,8 @@ def timed_hardware(choices: Choices, founder: FounderMachine, width: int) -> Har
     hardware = choices.hardware(founder)
     if not choices.compute(founder).is_cpu:
         return hardware
-    return replace(hardware, compute=measured_cpu(founder.threads, width))
+    cpu = replace(measured_cpu(founder.threads, width), has_bfloat16=founder.has_cpu_bfloat16)
+    return replace(hardware, compute=cpu)
 
 
 def whole_job_seconds(run: RunSpec, hardware: Hardware, nodes: int) -> float:

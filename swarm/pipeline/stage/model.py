@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Hashable, Sequence
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, TypeVar
@@ -33,6 +33,7 @@ from murmura.swarm.pipeline.stage.activations import KeptForwards
 from murmura.swarm.pipeline.stage.objective import stage_objective
 from murmura.swarm.pipeline.stage.sample import joined_sample, sample_of
 from murmura.swarm.pipeline.transfer.shapes import microbatches_of, stage_cut
+from murmura.swarm.runtime.hosting.cpu_bfloat16 import choose_cpu_bfloat16
 from murmura.swarm.runtime.hosting.device import (
     find_device,
     has_own_memory,
@@ -64,7 +65,13 @@ class LossResult:
 
 
 def open_stage(
-    run: RunSpec, stage: int, device: str, spare_bytes: int = 0, *, float16: bool = True
+    run: RunSpec,
+    stage: int,
+    device: str,
+    spare_bytes: int = 0,
+    *,
+    float16: bool = True,
+    cpu_bfloat16: bool = False,
 ) -> HostedStage:
     """Build a stage on the requested device. Raises DeviceError.
 
@@ -72,9 +79,12 @@ def open_stage(
       spare_bytes: Host memory for activations; a GPU uses its own. Half is for the running call, and half for cached
         forward passes.
       float16: A GPU may round its large products to float16 where it does not use bfloat16.
+      cpu_bfloat16: A CPU may train with bfloat16 products, as a GPU does.
     """
     hosted = HostedStage(run, stage, find_device(device))
     hosted.kept.spare_bytes = hosted.module.activation_budget = spare_bytes // 2
+    if cpu_bfloat16 and not run.objective.has_reference:  # see `CarriedReference`
+        hosted.cpu_bfloat16 = choose_cpu_bfloat16(run, hosted, spare_bytes)
     hosted.lift_limits()
     hosted.module.fuse()
     hosted.module.adapt_to_gpu(lambda: float16)
@@ -95,6 +105,7 @@ class HostedStage(HostedModule):
     ) -> None:
         self.kept = KeptForwards(spare_bytes)
         self.shortage = Shortage()
+        self.cpu_bfloat16 = False
         self.sample = torch.zeros(1)
         """In an audited run, some elements of the gradient that was accumulated last."""
         self.run = run
@@ -243,8 +254,14 @@ class HostedStage(HostedModule):
         recomputed = partial(checkpoint, compute, use_reentrant=False, preserve_rng_state=False)
         return torch.cat([recomputed(*part) for part in parts])
 
+    def _precision(self) -> AbstractContextManager[object]:
+        """The same with and without a gradient, so that a repeated call gives the same result."""
+        if self.cpu_bfloat16:
+            return torch.autocast("cpu", torch.bfloat16)
+        return precision(self.device)
+
     def _activations(self, x: Tensor) -> Tensor:
-        with precision(self.device):
+        with self._precision():
             y = self._in_parts(self._objective.forward, x)
         return y.to(self.flat.dtype)
 
@@ -260,7 +277,7 @@ class HostedStage(HostedModule):
             self.module.activation_budget = budget
 
     def _losses(self, x: Tensor, targets: Tensor) -> Tensor:
-        with precision(self.device):
+        with self._precision():
             per_sequence = self._in_parts(
                 self._objective.losses, x, targets.to(self.device)
             )  # (B,)

@@ -396,7 +396,8 @@ class StageState:
             await self._hooks.fetch_weights(stage_cut(self._run_spec, stage))
         compute = self._compute
         spare_bytes = compute.spare_bytes - room_for_transfers(self._run_spec, compute.spare_bytes)
-        opening = partial(open_stage, float16=compute.speedups.float16)
+        speedups = compute.speedups
+        opening = partial(open_stage, float16=speedups.float16, cpu_bfloat16=speedups.cpu_bfloat16)
         return await compute.run_own(opening, self._run_spec, stage, compute.device, spare_bytes)
 
     async def _build(self, stage: int) -> None:

@@ -17,6 +17,7 @@ from torch import Tensor, nn
 from murmura.swarm.runtime.hosting.device_names import ALL, MPS, device_names
 from murmura.swarm.runtime.hosting.errors import DeviceError
 from murmura.swarm.runtime.hosting.memory import is_device_full
+from murmura.swarm.runtime.hosting.speedups import BFLOAT16_CPU_FLAGS
 from murmura.swarm.runtime.system.readings import available_memory_bytes
 
 log = logging.getLogger(__name__)
@@ -352,7 +353,7 @@ def cpu_has_bfloat16() -> bool:
     """Tell whether the CPU has bfloat16 instructions. Emulating them is slower than float32."""
     # Releases of torch without this function train in float32.
     found: dict[str, Any] = getattr(torch.cpu, "get_capabilities", dict)()
-    return bool(found.get("avx512_bf16") or found.get("amx_bf16"))
+    return any(map(found.get, BFLOAT16_CPU_FLAGS))
 
 
 def launch_seconds(device: torch.device, layers: int) -> float:

@@ -109,11 +109,20 @@ def _fact(supply: Path, name: str) -> str:
 
 def cpu_model() -> str:
     """Return the CPU's name, or else its architecture."""
+    return _cpu_info("model name") or platform.machine()
+
+
+def cpu_flags() -> frozenset[str]:
+    """Return the features that Linux lists for an x86 CPU; none on other machines."""
+    return frozenset(_cpu_info("flags").split())
+
+
+def _cpu_info(key: str) -> str:
     with suppress(OSError):
         for line in Path("/proc/cpuinfo").read_text("utf-8", "replace").splitlines():
-            if line.startswith("model name"):
+            if line.startswith(key):
                 return line.partition(":")[2].strip()
-    return platform.machine()
+    return ""
 
 
 def first_process_environ() -> dict[str, str]:

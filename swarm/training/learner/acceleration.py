@@ -16,8 +16,8 @@ from torch import nn
 
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.models.contract import StageModule
+from murmura.swarm.runtime.hosting.cpu_bfloat16 import choose_cpu_bfloat16
 from murmura.swarm.runtime.hosting.device import (
-    cpu_has_bfloat16,
     free_bytes,
     needs_float16,
     precision,
@@ -39,8 +39,6 @@ small in a run that ends soon afterwards, and needs no forecast of how long the 
 _COMPILING_S: Final = 600.0
 """How long a compiled pass may show no progress. Any of them may compile for a new shape."""
 _COMPILER_BYTES: Final = 1 << 30
-_BFLOAT16_WIDTH_MIN: Final = 512
-"""In narrower models, the conversions take much of the time that the products save."""
 
 
 class Acceleration:
@@ -60,17 +58,7 @@ class Acceleration:
         def fits(size: int) -> bool:
             return spare_bytes is None or spare_bytes >= 2 * size
 
-        model = run.model.transformer
-        is_wide = model is not None and model.width >= _BFLOAT16_WIDTH_MIN
-        self._cpu_bfloat16 = (
-            wanted.cpu_bfloat16
-            and is_wide
-            and self._device.type == "cpu"
-            and cpu_has_bfloat16()
-            and fits(2 * hosted.flat.numel())  # autocast keeps a copy of the trained weights
-        )
-        if self._cpu_bfloat16:
-            log.info("training with bfloat16 products (`murmura run --no-cpu-bfloat16` does not)")
+        self._cpu_bfloat16 = wanted.cpu_bfloat16 and choose_cpu_bfloat16(run, hosted, spare_bytes)
         # Rounding to 16 bits would swamp the difference between two perturbed losses.
         self._is_exact = run.is_zeroth_order
         # The gradient of 16-bit experts cannot be unscaled or taken back.

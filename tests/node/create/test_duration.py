@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.drafting import draft_run
-from murmura.node.commands.create.job_time import duration_advice
+from murmura.node.commands.create.job_time import duration_advice, timed_hardware, whole_job_seconds
 from murmura.node.stored.forecast import cpu_speed
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.job import job_seconds
@@ -109,3 +109,19 @@ def test_the_stated_time_follows_the_measured_speed_but_the_run_does_not(monkeyp
     assert slow_id == fast_id
     assert slow_s / fast_s == pytest.approx(2, rel=0.1)
     assert 0.5 < pair_s / slow_s < 0.7
+
+
+@pytest.mark.parametrize(
+    ("width", "stages", "speedup"), [(576, 0, 1.4), (576, 2, 1.4), (448, 0, 1.0)]
+)
+def test_the_stated_time_allows_for_bfloat16_instructions(monkeypatch, width, stages, speedup):
+    monkeypatch.setattr(cpu_speed, "core_flops", lambda: 1e9)
+    found = findings(replace(MODEL, width=width), context=256)
+    choices = Choices(name="rows", rank=16, passes=1.0, stages=stages)
+    run = draft_run(choices, found).run()
+
+    def seconds(**machine):
+        hardware = timed_hardware(choices, replace(found.machine, **machine), width)
+        return whole_job_seconds(run, hardware, max(1, stages))
+
+    assert seconds() / seconds(has_cpu_bfloat16=True) == pytest.approx(speedup, rel=0.02)

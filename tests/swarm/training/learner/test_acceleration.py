@@ -12,6 +12,7 @@ import torch.nn.functional as F
 from murmura.protocols.collective.recipe import RECIPES, Budget, Cost, best_setup
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.swarm.inputs.huggingface import causal_lm, fused
+from murmura.swarm.runtime.hosting import cpu_bfloat16
 from murmura.swarm.runtime.hosting.progress import Activity, allowing
 from murmura.swarm.runtime.hosting.speedups import NO_SPEEDUPS, Speedups
 from murmura.swarm.training.learner import acceleration, learner
@@ -75,8 +76,8 @@ def test_fused_adapters_have_the_gradient_of_peft(tmp_path, family, spare_bytes)
 
 @pytest.fixture
 def bfloat16_cpu(monkeypatch):
-    monkeypatch.setattr(acceleration, "cpu_has_bfloat16", lambda: True)
-    monkeypatch.setattr(acceleration, "_BFLOAT16_WIDTH_MIN", 1)
+    monkeypatch.setattr(cpu_bfloat16, "cpu_has_bfloat16", lambda: True)
+    monkeypatch.setattr(cpu_bfloat16, "BFLOAT16_WIDTH_MIN", 1)
 
 
 @pytest.mark.parametrize("rank", [0, 4])
