@@ -31,7 +31,14 @@ from benchmarks.pipeline.runs import repeated
 from benchmarks.pipeline.traffic import SETTINGS, measured
 from benchmarks.pipeline.widths import measured as widths_measured
 from benchmarks.workers import Worker
-from testkit.processes.pipeline_nodes import RUN, counted_in, counted_per_second, start, write_run
+from testkit.processes.pipeline_nodes import (
+    RUN,
+    USUAL,
+    counted_in,
+    counted_per_second,
+    start,
+    write_run,
+)
 
 WIDTHS: Final = (128, 256, 512)
 AT_LEAST: Final = {
@@ -183,7 +190,8 @@ def _alone(run: Path, seconds: float) -> float:
 def _daemons(folder: Path, run: Path, seconds: float) -> float:
     """Return the microbatches per second of the daemons."""
     with ExitStack() as stack:
-        nodes = start(stack, folder, run, STAGES)
+        flags = (*USUAL, "--no-checkpoints", "--no-cpu-bfloat16")  # the baselines use float32
+        nodes = start(stack, folder, run, STAGES, flags=flags)
         for node in nodes:
             node.wait_until(lambda status: counted_in(status) > 1, START_S)
         return counted_per_second(nodes, seconds)

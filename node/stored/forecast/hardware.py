@@ -20,7 +20,7 @@ from murmura.node.stored.forecast.gpu_passes import (
 from murmura.node.stored.forecast.memory import Memory, forecasts
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
-from murmura.swarm.runtime.hosting.speedups import BFLOAT16_WIDTH_MIN
+from murmura.swarm.runtime.hosting.speedups import suits_cpu_bfloat16
 from murmura.swarm.runtime.planning.estimates import (
     ASSUMED_MEMBERS,
     ASSUMED_UPLOAD_BYTES_S,
@@ -43,7 +43,7 @@ _UPDATE_FLOPS: Final = 200
 _EFFICIENT_WIDTH: Final = 64
 """Narrower matrices are limited by memory traffic, so they take as long as those of this width."""
 _BFLOAT16_SPEEDUP: Final = 1.4
-"""Of a CPU's training. Measured with AVX-512 at width 576; wider models gain more."""
+"""Of a CPU's training. It is fitted to `benchmarks.job` with AVX-512, at width 576."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,7 +128,8 @@ class FlopRate:
         sample_s = tokens * token_flops(model) / mean * self.slowdown(width=model.width)
         if self.card:
             sample_s *= float32_slowdown(self.card, run)
-        if self.has_bfloat16 and _uses_cpu_bfloat16(run, model, staged=staged):
+        has_speedups = run.mode != "moe"
+        if self.has_bfloat16 and has_speedups and suits_cpu_bfloat16(run, staged=staged):
             sample_s /= _BFLOAT16_SPEEDUP
         overhead_s = self.overhead_s(
             layers=model.layers, trained_parameters=trained_numbers(run), model=model
@@ -215,12 +216,6 @@ def part_rates(run: RunSpec, samples_per_second: float) -> tuple[float, ...]:
     sizes = info_of(run.mode).part_costs(run) or [part.parameters for part in forecasts(run)]
     sizes = sizes or [1] * max(1, info_of(run.mode).stages(run))
     return tuple(samples_per_second * sum(sizes) / size for size in sizes)
-
-
-def _uses_cpu_bfloat16(run: RunSpec, model: Transformer, *, staged: bool) -> bool:
-    needs_float32 = run.security.verify or run.is_zeroth_order or run.mode == "moe"
-    carries_reference = staged and run.objective.has_reference
-    return model.width >= BFLOAT16_WIDTH_MIN and not (needs_float32 or carries_reference)
 
 
 def _staged_sample_seconds(

@@ -83,8 +83,8 @@ def open_stage(
     """
     hosted = HostedStage(run, stage, find_device(device))
     hosted.kept.spare_bytes = hosted.module.activation_budget = spare_bytes // 2
-    if cpu_bfloat16 and not run.objective.has_reference:  # see `CarriedReference`
-        hosted.cpu_bfloat16 = choose_cpu_bfloat16(run, hosted, spare_bytes)
+    if cpu_bfloat16:
+        hosted.cpu_bfloat16 = choose_cpu_bfloat16(run, hosted, spare_bytes, staged=True)
     hosted.lift_limits()
     hosted.module.fuse()
     hosted.module.adapt_to_gpu(lambda: float16)

@@ -58,7 +58,9 @@ class Acceleration:
         def fits(size: int) -> bool:
             return spare_bytes is None or spare_bytes >= 2 * size
 
-        self._cpu_bfloat16 = wanted.cpu_bfloat16 and choose_cpu_bfloat16(run, hosted, spare_bytes)
+        self._cpu_bfloat16 = wanted.cpu_bfloat16 and choose_cpu_bfloat16(
+            run, hosted, spare_bytes, staged=False
+        )
         # Rounding to 16 bits would swamp the difference between two perturbed losses.
         self._is_exact = run.is_zeroth_order
         # The gradient of 16-bit experts cannot be unscaled or taken back.

@@ -77,7 +77,7 @@ def test_fused_adapters_have_the_gradient_of_peft(tmp_path, family, spare_bytes)
 @pytest.fixture
 def bfloat16_cpu(monkeypatch):
     monkeypatch.setattr(cpu_bfloat16, "cpu_has_bfloat16", lambda: True)
-    monkeypatch.setattr(cpu_bfloat16, "BFLOAT16_WIDTH_MIN", 1)
+    monkeypatch.setattr("murmura.swarm.runtime.hosting.speedups._BFLOAT16_WIDTH_MIN", 1)
 
 
 @pytest.mark.parametrize("rank", [0, 4])
