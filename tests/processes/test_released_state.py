@@ -21,7 +21,8 @@ STEPS = 60
 TABLES = {
     "collective": "local_steps = 10\nouter_rate = 1.0\nouter_momentum = 0.0",
     "gossip": "batch_every_s = 0.02",
-    "moe": "grid = [2]\nk = 2\nhidden = 32",
+    # Experts are saved at most once a second, which must be only a few steps on any machine.
+    "moe": "grid = [2]\nk = 2\nhidden = 32\nbatch_every_s = 0.2",
     "pipeline": "stages = 2\nmicrobatches = 2\nreplicas_to_start = 1",
 }
 KEEP_ALL = ("--checkpoint-every-steps", "1", "--checkpoints-kept", "1000")
