@@ -617,6 +617,7 @@ class Gossip:
             return "unknown", None
         if event.peer not in self.neighbourhood.current:
             return "no-neighbour", None
+        self.neighbourhood.was_found_by(event.peer)
         if push.layout != self._layout.digest or push.part >= self._parts:
             return "bad", None
         if event.elements != self._layout.part_elements[push.part] or not event.dtype_right:

@@ -139,6 +139,12 @@ class Neighbourhood:
         """Note that a neighbour does not consider us its neighbour."""
         self.current[peer].not_before_s = now_s + _REFUSED_S
 
+    def was_found_by(self, peer: PeerID) -> None:
+        """Note a neighbour's push. If it has refused ours as a stranger's, it will now take them."""
+        neighbour = self.current[peer]
+        if not neighbour.catching_up.knows_us:
+            neighbour.not_before_s = -math.inf
+
     def tick(self, now_s: float) -> None:
         """Retry peers whose backoff has ended. Their next failure still counts as consecutive."""
         over = [out for out in self._out.values() if not out.on_trial and out.until_s <= now_s]

@@ -446,6 +446,20 @@ def test_a_neighbour_that_is_far_behind_catches_up_first(ours: int, theirs: int)
     assert driven.arrive(peer(1), epoch=2) == "old"  # it has restarted
 
 
+@pytest.mark.parametrize(("refusal", "pushes"), [("unknown", 1), ("too-often", 0)])
+def test_pushes_resume_as_soon_as_a_neighbour_has_found_us(refusal: Verdict, pushes: int) -> None:
+    """Until then a stale neighbour stays stale, and dilutes the others that are catching up."""
+    driven = Driven(others=1)
+    driven.cycle()
+    (push,) = driven.wanted(PushModel)
+    driven.feed(PushAnswered(0.0, push.call, PushAnswer(refusal)))
+    driven.cycle()
+    assert driven.wanted(PushModel) == []
+    driven.arrive(peer(1))
+    driven.cycle()
+    assert len(driven.wanted(PushModel)) == pushes
+
+
 def test_catching_up_starts_when_the_neighbour_accepts_our_pushes() -> None:
     driven = Driven(others=1)
     for _ in range(2 * LEAD_MIN):
