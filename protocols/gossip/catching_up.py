@@ -2,7 +2,7 @@
 
 An average gives our own model little weight, so a stale one would undo most of our progress. A
 batch count cannot tell a stale neighbour from a slow one. So the count matters only at the first
-contact, and only until both sides have pushed often enough for the neighbour to be close to us.
+contact, and only until the neighbour has averaged with enough of our pushes to be close to us.
 """
 
 from __future__ import annotations
@@ -15,7 +15,29 @@ from murmura.protocols.gossip.messages import Push
 LEAD_MIN: Final = 32
 """A lead of more batches than this is worth protecting."""
 EXCHANGES: Final = 16
-"""Pushes of each part, by each side, before the neighbour's models count again."""
+"""Pushes of each part by each side, and averages by the neighbour, before its models count again.
+Its screen leaves out our first models, so this must exceed the probation in `trust`.
+"""
+BATCHES_PER_AVERAGE: Final = 8
+"""The longest wait for each of those averages. Two peers that each seem ahead, as on a slow link,
+would otherwise refuse each other's models forever.
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Goal:
+    """The counts at which a neighbour has caught up."""
+
+    own_sequence: int = 0
+    sequence: int = 0
+    averages: int = 0
+    trained: int = 0
+
+    def is_reached(self, push: Push, own_sequence: int) -> bool:
+        have_pushed = own_sequence >= self.own_sequence and push.sequence >= self.sequence
+        # While it waits for a silent neighbour, it pushes far more often than it averages.
+        has_averaged = push.averages >= self.averages or push.trained >= self.trained
+        return have_pushed and has_averaged
 
 
 @dataclass(slots=True)
@@ -27,8 +49,7 @@ class CatchingUp:
     knows_us: bool = True
     """False while it refuses our pushes because it has not found us in the DHT."""
     _epoch: int = -1
-    _until: tuple[int, int] = (0, 0)
-    """Our sequence number and the neighbour's."""
+    _goal: _Goal = _Goal()
 
     def is_behind(self, push: Push, *, lead: int, sequence: int, parts: int) -> bool:
         """Return whether to leave this model out.
@@ -37,13 +58,19 @@ class CatchingUp:
           lead: the batches by which our model is ahead, beyond those between two pushes.
           sequence: of our newest snapshot.
         """
-        until = sequence + EXCHANGES * parts, push.sequence + EXCHANGES * parts
+        exchanges = EXCHANGES * parts
+        goal = _Goal(
+            own_sequence=sequence + exchanges,
+            sequence=push.sequence + exchanges,
+            averages=push.averages + exchanges,
+            trained=push.trained + exchanges * BATCHES_PER_AVERAGE,
+        )
         if push.epoch > self._epoch:
             self._epoch = push.epoch
-            self._until, self.parts = (until, parts) if lead > LEAD_MIN else ((0, 0), 0)
-        is_behind = sequence < self._until[0] or push.sequence < self._until[1]
+            self._goal, self.parts = (goal, parts) if lead > LEAD_MIN else (_Goal(), 0)
+        is_behind = not self._goal.is_reached(push, sequence)
         if is_behind and not self.knows_us:  # it cannot catch up yet
-            self._until = until
+            self._goal = goal
         return is_behind
 
     def averaged(self) -> bool:

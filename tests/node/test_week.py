@@ -9,6 +9,7 @@ import trio
 from safetensors.torch import load_file
 
 from murmura.protocols.founding import ADMISSION, MODEL_HOLDER
+from murmura.protocols.gossip.catching_up import EXCHANGES
 from murmura.protocols.moe import evidence, returning
 from murmura.swarm.mode import NotReadyError
 from testkit import virtual_time
@@ -35,8 +36,8 @@ def short_waits_for_hosts(monkeypatch):
     monkeypatch.setattr(evidence, "GIVE_UP_S", 8.0)
 
 
-def run(folder, mode, script, *, steps, nodes=1, settings=""):
-    write_run(folder, mode, nodes=nodes, steps=steps)
+def run(folder, mode, script, *, steps, nodes=1, lr=1e-2, settings=""):
+    write_run(folder, mode, nodes=nodes, steps=steps, lr=lr)
     with (folder / "run.toml").open("a") as file:
         file.write(f"\n{SETTINGS[mode]}\n{settings}\n")
 
@@ -72,10 +73,20 @@ async def stale_first(week, leave, *, lead):
 
 
 @slow
-@pytest.mark.parametrize("catches_up", [True, False])
-def test_stale_members_do_not_silently_erase_a_gossip_model(tmp_path, monkeypatch, catches_up):
-    if not catches_up:
-        monkeypatch.setattr("murmura.protocols.gossip.catching_up.EXCHANGES", 0)
+@pytest.mark.parametrize(
+    ("settings", "exchanges", "catches_up"),
+    [
+        pytest.param("screen = true", EXCHANGES, True, id="screened"),
+        pytest.param("screen = true\none_model = true", EXCHANGES, True, id="team"),
+        pytest.param("variance_factor = 0.0", EXCHANGES, True, id="clipped"),
+        pytest.param("variance_factor = 1.5", EXCHANGES, False, id="refused for its variance"),
+        pytest.param("", 0, False, id="averaged at once"),
+    ],
+)
+def test_stale_members_do_not_silently_erase_a_gossip_model(
+    tmp_path, monkeypatch, settings, exchanges, catches_up
+):
+    monkeypatch.setattr("murmura.protocols.gossip.catching_up.EXCHANGES", exchanges)
 
     async def script(week):
         await stale_first(week, week.stop, lead=150)
@@ -92,7 +103,8 @@ def test_stale_members_do_not_silently_erase_a_gossip_model(tmp_path, monkeypatc
             assert item.step >= step
             assert f"--abandoned --step {item.step}" in week.warnings("a")
 
-    run(tmp_path, "gossip", script, steps=1000, nodes=3)
+    # At a higher rate, noise alone moves the validation loss by a tenth.
+    run(tmp_path, "gossip", script, steps=1000, nodes=3, lr=3e-3, settings=settings)
     assert (export(tmp_path, "--abandoned", node="a", command=CHECKPOINT) == 0) != catches_up
 
 

@@ -99,6 +99,8 @@ class Driven:
         *,
         epoch: int = 1,
         sequence: int = 1,
+        trained: int = 1,
+        averages: int = 0,
         part: int = 0,
         layout: bytes | None = None,
         elements: int | None = None,
@@ -107,7 +109,8 @@ class Driven:
     ) -> Verdict:
         """Let a model come in; return what the core said to it."""
         self._handle += 1
-        push = Push(epoch, sequence, part, layout or self.layout.digest, trained=1, averages=0)
+        digest = layout or self.layout.digest
+        push = Push(epoch, sequence, part, digest, trained=trained, averages=averages)
         size = self.layout.part_elements[min(part, len(self.layout.part_elements) - 1)]
         event = ModelArrived(
             self.now_s,

@@ -18,7 +18,7 @@ from murmura.protocols.core import (
     Trained,
 )
 from murmura.protocols.errors import LocalProtocolError
-from murmura.protocols.gossip.catching_up import EXCHANGES, LEAD_MIN
+from murmura.protocols.gossip.catching_up import BATCHES_PER_AVERAGE, EXCHANGES, LEAD_MIN
 from murmura.protocols.gossip.events import (
     AdoptModel,
     AnswerPush,
@@ -439,7 +439,7 @@ def test_a_neighbour_that_is_far_behind_catches_up_first(ours: int, theirs: int)
         driven.cycle()
     verdicts, averages = [], []
     for turn in range(EXCHANGES + 3):
-        verdicts.append(driven.arrive(peer(1), sequence=1 + turn * theirs))
+        verdicts.append(driven.arrive(peer(1), sequence=1 + turn * theirs, averages=turn * theirs))
         averages += [average for _ in range(ours) for average in driven.cycle()]
     assert verdicts == ["old"] * EXCHANGES + ["taken"] * 3
     assert [average.doubtful for average in averages] == [(peer(1),), (), ()]
@@ -460,6 +460,23 @@ def test_pushes_resume_as_soon_as_a_neighbour_has_found_us(refusal: Verdict, pus
     assert len(driven.wanted(PushModel)) == pushes
 
 
+@pytest.mark.parametrize(
+    ("averages_every", "refused"),
+    [(4, 4 * EXCHANGES), (1000, BATCHES_PER_AVERAGE * EXCHANGES)],
+    ids=["rarely", "never"],
+)
+def test_a_neighbour_that_averages_less_often_gets_longer_to_catch_up(averages_every, refused):
+    driven = Driven(others=1)
+    for _ in range(2 * LEAD_MIN):
+        driven.cycle()
+    verdicts = []
+    for turn in range(refused + 3):
+        counts = {"sequence": 1 + turn, "trained": 1 + turn, "averages": turn // averages_every}
+        verdicts.append(driven.arrive(peer(1), **counts))
+        driven.cycle()
+    assert verdicts == ["old"] * refused + ["taken"] * 3
+
+
 def test_catching_up_starts_when_the_neighbour_accepts_our_pushes() -> None:
     driven = Driven(others=1)
     for _ in range(2 * LEAD_MIN):
@@ -472,7 +489,7 @@ def test_catching_up_starts_when_the_neighbour_accepts_our_pushes() -> None:
             driven.feed(Tick(6.0))
             (push,) = driven.wanted(PushModel)
             driven.feed(PushAnswered(6.0, push.call, PushAnswer("taken")))
-        verdicts.append(driven.arrive(peer(1), sequence=1 + turn))
+        verdicts.append(driven.arrive(peer(1), sequence=1 + turn, averages=turn))
         driven.cycle()
     assert verdicts == ["old"] * (3 * EXCHANGES - 1) + ["taken"] * (EXCHANGES + 1)
 
