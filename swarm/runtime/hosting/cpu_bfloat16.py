@@ -7,7 +7,7 @@ import logging
 from murmura.protocols.run import RunSpec
 from murmura.swarm.runtime.hosting.device import cpu_has_bfloat16
 from murmura.swarm.runtime.hosting.module import HostedModule
-from murmura.swarm.runtime.hosting.speedups import suits_cpu_bfloat16
+from murmura.swarm.runtime.hosting.speedups import has_room_for, suits_cpu_bfloat16
 
 log = logging.getLogger(__name__)
 
@@ -18,10 +18,10 @@ def choose_cpu_bfloat16(
     """Return whether such products are faster here, and log it if so.
 
     Args:
-      spare_bytes: host memory for activations, if known. Half may hold autocast's copy of the weights.
+      spare_bytes: host memory for activations, if known. It must also hold autocast's copy of the weights.
     """
     copy_bytes = 2 * hosted.flat.numel()
-    has_room = spare_bytes is None or spare_bytes >= 2 * copy_bytes
+    has_room = has_room_for(copy_bytes, spare_bytes)
     is_capable = hosted.device.type == "cpu" and cpu_has_bfloat16()
     is_faster = is_capable and has_room and suits_cpu_bfloat16(run, staged=staged)
     if is_faster:

@@ -26,6 +26,11 @@ class Speedups:
 NO_SPEEDUPS: Final = Speedups()
 
 
+def has_room_for(size_bytes: int, spare_bytes: int | None) -> bool:
+    """Tell whether a speedup fits in half of the memory for activations, or that is unknown."""
+    return spare_bytes is None or spare_bytes >= 2 * size_bytes
+
+
 def suits_cpu_bfloat16(run: RunSpec, *, staged: bool) -> bool:
     """Tell whether a run trains in bfloat16 on a CPU with instructions for it.
 

@@ -28,7 +28,7 @@ from murmura.swarm.runtime.hosting.errors import StepInterruptedError
 from murmura.swarm.runtime.hosting.memory import is_device_full
 from murmura.swarm.runtime.hosting.module import HostedModule
 from murmura.swarm.runtime.hosting.progress import allowing
-from murmura.swarm.runtime.hosting.speedups import NO_SPEEDUPS, Speedups
+from murmura.swarm.runtime.hosting.speedups import NO_SPEEDUPS, Speedups, has_room_for
 from murmura.swarm.training.learner.float16 import Float16
 
 log = logging.getLogger(__name__)
@@ -54,10 +54,6 @@ class Acceleration:
         module = hosted.module
         self._device = hosted.device
         wanted = NO_SPEEDUPS if run.security.verify else wanted
-
-        def fits(size: int) -> bool:
-            return spare_bytes is None or spare_bytes >= 2 * size
-
         self._cpu_bfloat16 = wanted.cpu_bfloat16 and choose_cpu_bfloat16(
             run, hosted, spare_bytes, staged=False
         )
@@ -73,8 +69,9 @@ class Acceleration:
                 module.adapt_to_gpu(self._evaluates_in_float16)
                 if not self._cpu_bfloat16:
                     module.use_spare_memory(spare_bytes or 0)
+            has_room = has_room_for(_COMPILER_BYTES, spare_bytes)
             # torch's compiler for Apple GPUs is a prototype.
-            if wanted.compile and fits(_COMPILER_BYTES) and self._device.type != MPS:
+            if wanted.compile and has_room and self._device.type != MPS:
                 self._parts = module.compilable()
         self._compiled: dict[nn.Module, Callable[..., Any]] = {}
         self._trained_s = 0.0
