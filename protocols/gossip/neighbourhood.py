@@ -140,7 +140,7 @@ class Neighbourhood:
         self.current[peer].not_before_s = now_s + _REFUSED_S
 
     def was_found_by(self, peer: PeerID) -> None:
-        """Note a neighbour's push. If it has refused ours as a stranger's, it will now take them."""
+        """Note a neighbour's push. If it has refused ours as unknown, it will now take them."""
         neighbour = self.current[peer]
         if not neighbour.catching_up.knows_us:
             neighbour.not_before_s = -math.inf
