@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import dataclasses
+from types import SimpleNamespace
 from typing import Any
+from unittest import mock
 
 import pytest
 import torch
 
+from murmura.node.commands.demo.result import Options
 from murmura.node.commands.demo.scenarios.pipeline.attacked import (
+    AttackDemo,
     AttackedPipelineFigures,
     broken_bounds,
 )
@@ -55,6 +59,17 @@ def test_a_good_outcome_breaks_no_bound() -> None:
 def test_each_broken_bound_has_its_sentence(change: dict[str, Any], says: str) -> None:
     (sentence,) = broken_bounds(dataclasses.replace(GOOD, **change), shortened=False)
     assert says in sentence
+
+
+def test_the_attacker_starts_once_every_stage_has_its_honest_replicas(tmp_path):
+    """Otherwise the leader may move it to the last stage, where it does no harm."""
+    watch = mock.Mock()
+    (swarm,) = AttackDemo(Options(attackers=1), tmp_path, mock.Mock()).swarms()
+    swarm.start(watch)
+    *honest, wait, attacker, _ = (call for call in watch.mock_calls if call[0] != "invite")
+    assert [call.args[0] for call in (*honest, attacker)] == [*(f"n{n}" for n in range(1, 7)), "a1"]
+    may_start = wait.args[0]
+    assert [may_start(SimpleNamespace(fewest_replicas=n)) for n in (1, 2)] == [False, True]
 
 
 def test_the_attacker_computes_the_opposite(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -63,12 +63,18 @@ class AttackDemo(PipelineScenario[AttackedPipelineFigures]):
         yield self.swarm(self._start)
 
     def _start(self, watch: Watch[PipelineCluster]) -> None:
-        self.screen.say(f"start: {NODES - 1} honest nodes, and a Byzantine one")
+        self.screen.say(f"start: {NODES - 1} honest nodes, and then a Byzantine one")
         # With free placement, the attacker's stage could get one honest replica, and so no majority.
         invite = start_nodes(watch, self.run_file, 1, "--stage", "0", role="hosts, trains")
         for index in range(1, NODES - 1):
             stage = str(index % STAGES)
             watch.start(f"n{index + 1}", "--join", invite, "--stage", stage, role="hosts, trains")
+        # Before a stage has its replicas, the leader would fill it from the attacker's stage.
+        watch.until(
+            lambda cluster: cluster.fewest_replicas >= REPLICAS,
+            what="the honest nodes",
+            still_s=START_STILL_S,
+        )
         wish = ("--stage", str(_STAGE))
         watch.start("a1", "--join", invite, *wish, role="Byzantine", command=_ATTACKER)
         watch.until(
