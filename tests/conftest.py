@@ -3,6 +3,7 @@
 import gc
 import logging
 import os
+import tempfile
 from collections import defaultdict
 
 import pytest
@@ -18,6 +19,13 @@ pytest.register_assert_rewrite("testkit")
 # An example may be slow on a busy machine, and every run tries the same examples.
 settings.register_profile("murmura", deadline=None, derandomize=True)
 settings.load_profile("murmura")
+
+
+def pytest_configure(config):
+    """Tests must neither see the developer's own runs and keys, nor add to them."""
+    state = tempfile.TemporaryDirectory(prefix="state-")
+    config.add_cleanup(state.cleanup)
+    os.environ["XDG_STATE_HOME"] = state.name
 
 
 @pytest.fixture(autouse=True)

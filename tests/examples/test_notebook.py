@@ -84,6 +84,7 @@ def test_a_notebook_starts_and_resumes_a_run_and_another_lends_to_it(tmp_path, m
     from testkit.swarm.huggingface.families import write_family
 
     monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("XDG_STATE_HOME")
     monkeypatch.setenv("HF_HUB_OFFLINE", "1")
     write_family("smollm2", tmp_path / "tiny")
     shutil.copy(EXAMPLES / "faq.csv", tmp_path)

@@ -39,6 +39,7 @@ def contents(folder):
 def home(tmp_path_factory, monkeypatch):
     folder = tmp_path_factory.mktemp("h")
     monkeypatch.setenv("HOME", str(folder))
+    monkeypatch.delenv("XDG_STATE_HOME")
     monkeypatch.chdir(folder)
     return folder
 
