@@ -9,6 +9,9 @@ from collections import defaultdict
 import pytest
 from hypothesis import settings
 
+for _name in os.environ.keys() - {"MURMURA_P2PD"}:  # of the developer's settings, only this applies
+    if _name.startswith("MURMURA_"):
+        del os.environ[_name]
 os.environ["MURMURA_NOTICES"] = "off"  # never poll a cloud's metadata service
 os.environ["MURMURA_NICE"] = "0"  # at its default priority, a daemon starves beside other tests
 os.environ.setdefault("OMP_NUM_THREADS", "1")  # the workers of pytest-xdist already use every core
@@ -22,10 +25,11 @@ settings.load_profile("murmura")
 
 
 def pytest_configure(config):
-    """Tests must neither see the developer's own runs and keys, nor add to them."""
-    state = tempfile.TemporaryDirectory(prefix="state-")
-    config.add_cleanup(state.cleanup)
-    os.environ["XDG_STATE_HOME"] = state.name
+    """Tests must neither see the developer's own runs, keys and settings, nor add to them."""
+    for name in ("XDG_STATE_HOME", "XDG_CONFIG_HOME"):
+        folder = tempfile.TemporaryDirectory(prefix="state-")
+        config.add_cleanup(folder.cleanup)
+        os.environ[name] = folder.name
 
 
 @pytest.fixture(autouse=True)
