@@ -33,6 +33,16 @@ class _Goal:
     averages: int = 0
     trained: int = 0
 
+    @classmethod
+    def after(cls, push: Push, own_sequence: int, parts: int) -> _Goal:
+        exchanges = EXCHANGES * parts
+        return cls(
+            own_sequence=own_sequence + exchanges,
+            sequence=push.sequence + exchanges,
+            averages=push.averages + exchanges,
+            trained=push.trained + exchanges * BATCHES_PER_AVERAGE,
+        )
+
     def is_reached(self, push: Push, own_sequence: int) -> bool:
         have_pushed = own_sequence >= self.own_sequence and push.sequence >= self.sequence
         # While it waits for a silent neighbour, it pushes far more often than it averages.
@@ -58,19 +68,14 @@ class CatchingUp:
           lead: the batches by which our model is ahead, beyond those between two pushes.
           sequence: of our newest snapshot.
         """
-        exchanges = EXCHANGES * parts
-        goal = _Goal(
-            own_sequence=sequence + exchanges,
-            sequence=push.sequence + exchanges,
-            averages=push.averages + exchanges,
-            trained=push.trained + exchanges * BATCHES_PER_AVERAGE,
-        )
         if push.epoch > self._epoch:
             self._epoch = push.epoch
-            self._goal, self.parts = (goal, parts) if lead > LEAD_MIN else (_Goal(), 0)
+            is_stale = lead > LEAD_MIN
+            self._goal = _Goal.after(push, sequence, parts) if is_stale else _Goal()
+            self.parts = parts if is_stale else 0
         is_behind = not self._goal.is_reached(push, sequence)
         if is_behind and not self.knows_us:  # it cannot catch up yet
-            self._goal = goal
+            self._goal = _Goal.after(push, sequence, parts)
         return is_behind
 
     def averaged(self) -> bool:

@@ -18,6 +18,7 @@ from murmura.protocols.core import (
     Trained,
 )
 from murmura.protocols.errors import LocalProtocolError
+from murmura.protocols.gossip import trust
 from murmura.protocols.gossip.catching_up import BATCHES_PER_AVERAGE, EXCHANGES, LEAD_MIN
 from murmura.protocols.gossip.events import (
     AdoptModel,
@@ -458,6 +459,10 @@ def test_pushes_resume_as_soon_as_a_neighbour_has_found_us(refusal: Verdict, pus
     driven.arrive(peer(1))
     driven.cycle()
     assert len(driven.wanted(PushModel)) == pushes
+
+
+def test_a_stale_neighbour_has_time_to_catch_up_after_its_screen_begins_to_trust_us():
+    assert EXCHANGES > trust._PROBATION
 
 
 @pytest.mark.parametrize(
