@@ -235,6 +235,8 @@ class ExpertPlacing:
     async def run(self, *, task_status: Any = trio.TASK_STATUS_IGNORED) -> None:
         """Participate until cancelled."""
         self.expected = await self._compute.run_own(self._template)
+        if self._context.was_alone():
+            self.core.safeguard.never_saved = await self._disk.never_saved()
         restored = await self._disk.restore(self.expected)
         for uid, held in restored.held.items():
             self.snapshots.shelve(uid, held)

@@ -60,10 +60,17 @@ class MissingExperts:
         while True:
             await trio.sleep(LOOK_S)
             await self.update()
+            self._give_up_unsaved()
             named = {name for _, names in self._theirs.values() for name in names}
             if named and (uids := [uid for uid in self.uids if str(uid) in named]):
                 on_given_up()
                 self._placing.give_up(uids)
+
+    def _give_up_unsaved(self) -> None:
+        core = self._placing.core
+        if unsaved := core.safeguard.without_any_copy(core.memories, self._context.me):
+            uids = [uid for uid in self.uids if uid in unsaved]
+            self.give_up([uid for uid in uids if not core.memories[uid].is_given_up])
 
     async def update(self) -> None:
         """Fetch the members' notes that have changed."""

@@ -37,7 +37,12 @@ from murmura.protocols.ports import Signer
 from murmura.protocols.schema import SchemaError, Size, decode, encode
 from murmura.swarm.mode import RunContext
 from murmura.swarm.runtime.hosting.compute import ComputeThread
-from murmura.swarm.runtime.state.checkpoint import FOLDER, Checkpoint
+from murmura.swarm.runtime.state.checkpoint import (
+    FOLDER,
+    MANIFEST_SUFFIX,
+    Checkpoint,
+    folder_name,
+)
 from murmura.swarm.runtime.state.part import Part, PartFacts
 from murmura.swarm.runtime.state.sealed import FileRefusedError, read_sealed, write_sealed
 from murmura.swarm.runtime.state.snapshot import Restore, Snapshot
@@ -278,6 +283,18 @@ class ExpertDisk:
             return {}
         found = {ExpertUID.from_text(line.uid): line.hosts for line in lines}
         return {uid: hosts for uid, hosts in found.items() if uid in self._known}
+
+    async def never_saved(self) -> set[ExpertUID]:
+        """Return the experts that have no checkpoint here, not even a damaged one."""
+        return await trio.to_thread.run_sync(lambda: set(filter(self._has_no_file, self._known)))
+
+    def _has_no_file(self, uid: ExpertUID) -> bool:
+        """Runs in a thread."""
+        folder = self._path.parent / folder_name(part_name(uid))
+        try:
+            return not any(path.suffix == MANIFEST_SUFFIX for path in folder.iterdir())
+        except OSError as error:
+            return isinstance(error, FileNotFoundError)
 
     # --- writing ---
 

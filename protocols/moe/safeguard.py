@@ -8,7 +8,8 @@
 | | the run has finished, and the snapshot lacks steps of the final model |
 
 It waits until a holder returns, or an operator gives the expert up. With `failover_s`, time also ends
-the wait for a snapshot, but never for an expert that would lose all its training.
+the wait for a snapshot, but never for an expert that would lose all its training. Only a node that
+has always been alone gives up an expert by itself: one that it crashed too early to save.
 
 Of two members, either may be the one that is cut off, and waiting on both sides would end training at
 every preemption. The founder breaks the tie and adopts. The other member waits, so only one finishes.
@@ -57,6 +58,8 @@ class Safeguard:
     deferred_to: PeerID | None = None
     """The absent member whose experts this node has adopted, and which may be finishing the run."""
     failover_s: float = math.inf
+    never_saved: set[ExpertUID] = field(default_factory=set, kw_only=True)
+    """The experts without any checkpoint at this node's start, if it had never met another member."""
     _isolated_s: float = -math.inf
     _company: dict[PeerID, float] = field(default_factory=dict)
     """The members that this node was last in contact with, and when."""
@@ -66,6 +69,7 @@ class Safeguard:
         if now_s >= self._isolated_s + self.failover_s:
             self.deferred_to = None
         if members:
+            self.never_saved.clear()
             recent = {p: at_s for p, at_s in self._company.items() if now_s < at_s + COMPANY_S}
             self._company = recent | dict.fromkeys(members, now_s)
             if now_s >= self._isolated_s + _REPORT_S:
@@ -100,6 +104,13 @@ class Safeguard:
             return choice
         memory.awaited_s = event.now_s
         return "wait"
+
+    def without_any_copy(self, memories: Mapping[ExpertUID, Memory], me: PeerID) -> set[ExpertUID]:
+        """Return the experts for which waiting is pointless, because no holder exists."""
+        if not self.never_saved or self.final_versions or self.is_final_unknown:
+            return set()
+        hosts = {host for memory in memories.values() for host in memory.hosts.values()}
+        return self.never_saved if hosts <= {me} else set()
 
     def _is_overdue(self, event: OffersFound, memory: Memory) -> bool:
         since_s = memory.missing_since_s

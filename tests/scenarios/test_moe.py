@@ -3,6 +3,7 @@
 import json
 import shutil
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import trio
@@ -164,6 +165,42 @@ def test_only_a_command_gives_an_expert_up_and_every_member_remembers(kind):
         b.start()
         await finish(world, b)
         assert "initial weights" in (await b.murmura("export running")).stderr
+
+    play(scenario)
+
+
+async def start_alone(world, kind):
+    alone = kind.with_keys(SHORT | {"moe.nodes_to_start": 1, "moe.experts_per_node": 6})
+    (node,) = await Run(world, alone).start(a="--checkpoint-every-steps 1")
+    await world.until(lambda: node.step >= 4)
+    return node
+
+
+@pytest.mark.parametrize("kind", [FULL, BYTES], ids=["mixture", "bytes"])
+def test_a_lone_node_restarts_the_experts_that_it_crashed_too_early_to_save(kind):
+    async def scenario(world):
+        with mock.patch("murmura.moe.storage.disk._LOOK_S", 1000):
+            node = await start_alone(world, kind)
+            await node.kill()
+        assert not list(node.state_dir.rglob("expert+*"))
+        node.start()
+        await world.until(lambda: node.progress.finished, 200)
+        assert "6 experts" in warnings(node)
+        assert "restarted from the initial weights" in warnings(node)
+
+    play(scenario)
+
+
+def test_a_lone_node_waits_for_an_expert_whose_checkpoints_are_damaged():
+    async def scenario(world):
+        node = await start_alone(world, FULL)
+        await node.kill()
+        for manifest in min(node.state_dir.rglob("expert+*")).glob("*.json"):
+            manifest.write_text("torn")
+        node.start()
+        await trio.sleep(300)
+        assert "last held by this node" in node.progress.waiting_for
+        assert section(node)["experts_created"] == 0
 
     play(scenario)
 

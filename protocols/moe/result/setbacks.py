@@ -69,9 +69,7 @@ class Setbacks:
 def warnings_of(setbacks: Iterable[Setback]) -> tuple[str, ...]:
     losses = [setback for setback in setbacks if setback.is_loss]
     fates = {
-        "restarted from the initial weights after `murmura resume --force`": [
-            loss for loss in losses if loss.is_reset
-        ],
+        "restarted from the initial weights": [loss for loss in losses if loss.is_reset],
         "continued from an older backup": [loss for loss in losses if not loss.is_reset],
     }
     return tuple(

@@ -56,6 +56,24 @@ def test_only_an_operator_has_an_expert_reinitialized(others):
     assert created.lost
 
 
+@pytest.mark.parametrize(
+    ("saw_host", "members", "known", "has_no_copy"),
+    [
+        (False, [], {}, True),
+        (True, [], {}, False),
+        (False, [OTHER], {}, False),
+        (False, [], {"final_versions": {UID: 9}}, False),
+        (False, [], {"is_final_unknown": True}, False),
+    ],
+)
+def test_an_unsaved_expert_has_no_copy_only_in_a_lone_unfinished_run(
+    saw_host, members, known, has_no_copy
+):
+    core = core_of(others=(), saw_host=saw_host, never_saved={UID}, **known)
+    core.safeguard.heard(members, 2.0)
+    assert (UID in core.safeguard.without_any_copy(core.memories, ME)) == has_no_copy
+
+
 def test_giving_up_ends_when_the_host_returns():
     core = core_of()
     core.handle(GivenUp(2.0, UID))
