@@ -67,6 +67,14 @@ def stored_step(stored: StoredRun, run: RunSpec) -> int:
     return min(max(steps, default=run.first_step), run.training.steps)
 
 
+def _validation_loss(stored: StoredRun, step: int) -> float | None:
+    """The metrics file can lag behind the checkpoints, but not every mode keeps a history."""
+    if latest := stored.history.latest_at(step):
+        return latest.loss
+    records = MetricsFile(stored.folder).read().validation
+    return next((record.loss for record in reversed(records) if record.step <= step), None)
+
+
 def _progress(stored: StoredRun, run: RunSpec) -> dict[str, Any]:
     store = amendments_of(stored.folder, stored.run_id)
     newest = store.newest().run if store else run
@@ -74,8 +82,6 @@ def _progress(stored: StoredRun, run: RunSpec) -> dict[str, Any]:
     is_at_end = step == run.training.steps and newest.phase_id == run.phase_id
     is_finished = is_at_end and (stored.final is not None or stored.standing(step).is_settled)
     state = "finished" if is_finished else "stopped"
-    validations = MetricsFile(stored.folder).read().validation
-    losses = [record.loss for record in validations if record.step <= step]
     scored = read_scored(stored.folder, run)
     return {
         "state": state if stored.history.diverged_at is None else "diverged",
@@ -83,6 +89,6 @@ def _progress(stored: StoredRun, run: RunSpec) -> dict[str, Any]:
         "steps": newest.training.steps,
         "data_tokens": newest.data.pass_size(newest.model.context)[1] or None,
         "data_sha256": shared.sha256 if (shared := newest.data.shared_file) else None,
-        "validation_loss": losses[-1] if losses else None,
+        "validation_loss": _validation_loss(stored, step),
         "answers": encode(scored.answers) if scored and is_finished else None,
     }

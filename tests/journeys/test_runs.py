@@ -45,6 +45,11 @@ def train_export_and_exit(machine, text):
     path = machine.home / "letters.safetensors"
     reported = listed(machine)["letters"]["validation_loss"]
     assert byte_model_loss(path, run_file, text) == pytest.approx(reported, abs=1e-3)
+    (metrics,) = machine.home.glob("**/metrics.jsonl")
+    *earlier, last = (line for line in metrics.read_text().splitlines() if '"validation"' in line)
+    assert json.loads(last)["loss"] == reported
+    metrics.write_text("\n".join(earlier))  # as after a crash
+    assert listed(machine)["letters"]["validation_loss"] == reported
     return path.read_bytes()
 
 

@@ -29,6 +29,8 @@ class Recording:
         self._machine = participation.machine
         self._file = MetricsFile(participation.membership.folder)
         self._outputs = [Output(self._file)]
+        self._is_restored = False
+        self._writing = trio.Lock()
         if folder := participation.machine.config.tensorboard_dir:
             name = f"{str(participation.membership.run_id)[:8]}-{participation.peer_id.short}"
             self._outputs.append(Output(EventFile(Path(folder).expanduser().absolute() / name)))
@@ -43,15 +45,17 @@ class Recording:
         if participation.timeline.train:
             participation.curves.earlier_s = participation.timeline.train[-1].at_s
             await trio.to_thread.run_sync(self._write, [])
+        self._is_restored = True
         while True:
             try:
                 await trio.sleep(_RETRY_S if self._problem else _SAMPLE_EVERY_S)
             finally:  # also on shutdown
-                with trio.CancelScope(shield=True):
-                    await self._sample()
+                await self._record()
 
     async def drain(self, deadline_s: float) -> None:
-        """Recording continues while training stops."""
+        """Record a result that has just arrived: at shutdown, the mode may be gone first."""
+        if self._is_restored:
+            await self._record()
 
     def status(self) -> HistorySection:
         return {"file": str(self._file.path), "problem": self._problem}
@@ -59,6 +63,11 @@ class Recording:
     @property
     def _problem(self) -> str | None:
         return next((output.problem for output in self._outputs if output.problem), None)
+
+    async def _record(self) -> None:
+        with trio.CancelScope(shield=True):
+            async with self._writing:
+                await self._sample()
 
     async def _sample(self) -> None:
         participation = self._participation

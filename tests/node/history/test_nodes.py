@@ -10,6 +10,7 @@ import trio
 from murmura.node.commands.cli.entry import run as cli
 from murmura.node.daemon.participation.crediting import Crediting, ask_members
 from murmura.node.daemon.participation.recording import Recording, history_of
+from murmura.node.stored.history.metrics_file import MetricsFile
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
 from testkit.node.collective_runs import finished, play, train, until
 from testkit.node.nodes import invite_of
@@ -93,6 +94,23 @@ def test_members_agree_and_keep_their_records(tmp_path, capsys, kind):
         assert {"one joined", "two joined"} <= {mark["text"] for mark in history["marks"]}
 
     play(tmp_path, second_day)
+
+
+def test_a_node_that_stops_right_after_its_last_step_has_recorded_the_final_loss(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr("murmura.node.daemon.participation.recording._SAMPLE_EVERY_S", 1e6)
+    write_run(tmp_path, "collective", steps=10)
+
+    async def script(world):
+        node, training = await start(world, "one")
+        await world.nursery.start((recording := Recording(node)).run)
+        await until(training, finished)
+        await recording.drain(4.0)
+        last = MetricsFile(node.membership.folder).read().validation[-1]
+        assert (last.step, last.loss) == (10, training.progress().held_out_loss)
+
+    play(tmp_path, script)
 
 
 def test_a_latecomer_learns_who_trained(tmp_path):
