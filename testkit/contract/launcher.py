@@ -16,6 +16,7 @@ from murmura.node.commands.cli.entry import run
 from murmura.node.daemon.devices import process
 from murmura.node.daemon.training import gpu_watch
 from murmura.node.daemon.training.service import TrainingService
+from murmura.protocols import loss_limits
 from murmura.swarm.runtime.hosting import device
 from murmura.swarm.runtime.hosting.errors import DeviceError
 from murmura.swarm.runtime.hosting.module import HostedModule
@@ -123,6 +124,8 @@ def _run_with_faults(patch):
     patch.setattr(general, "_TOKENS", 2)
     patch.setattr(rows, "conversations", lambda: {"Who?": "Nobody.", "Why?": "Because."})
     patch.setattr(sample, "LENGTH_BYTES", 4)
+    # The loss of these random models wanders around that of a collapsed one, and may end on it.
+    patch.setattr(loss_limits, "_ROUNDING", 0.0)
     inject_loss(patch, EXPLODED, _DivergingSteps())
     _rest_after_steps(patch)
     _drain_after_a_long_step(patch)
