@@ -23,6 +23,7 @@ from murmura.protocols.pipeline.view import Record
 from testkit.node.processes import Daemon
 from testkit.patience import PATIENCE_S
 from testkit.processes.forked import ForkedDaemon
+from testkit.processes.points import done_in_step, order
 from testkit.processes.swarm import MICROBATCHES, STAGES, ProcessSwarm, pipeline, process_swarm
 
 pytestmark = [pytest.mark.process, pytest.mark.soak]
@@ -129,11 +130,19 @@ def test_all_nodes_of_a_stage_are_killed_at_once_and_the_run_goes_on_from_a_chec
     killed = int(pipeline(swarm.nodes[smallest])["stage"]) ^ decide
     victims = [name for name in NAMES if pipeline(swarm.nodes[name])["stage"] == killed]
     assert len(victims) == len(NAMES) // 2
+    hold_between_checkpoints(swarm, swarm.nodes[victims[0]])
     went = tuple((0.0, name, signal.SIGKILL) for name in victims)
     fleet.preempt(Preemption(went, tuple((1.0, name) for name in reversed(victims))))
     swarm.wait(lambda: begun_again(swarm))
     check_end(fleet, tmp_path)
     assert min(begun_again(swarm), key=lambda record: record.index).step % EVERY == 0
+
+
+def hold_between_checkpoints(swarm: ProcessSwarm, node: ForkedDaemon) -> None:
+    """Stall the run by freezing one member. A stage that dies right after a checkpoint needs no rollback."""
+    step = (swarm.step(node) // EVERY + 2) * EVERY + EVERY // 2
+    order(node.witness, "step applied", step=step, number=signal.SIGSTOP)
+    swarm.wait(lambda: done_in_step(node.witness))
 
 
 def begun_again(swarm: ProcessSwarm) -> list[Record]:
