@@ -128,10 +128,11 @@ class Joining:
                 "this run had other members, but their addresses are unknown: waiting to be"
                 " dialled; --bootstrap ADDRESS reaches one, --new-swarm restarts the run"
             )
+        was_connected = trio.Event()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._count_peers)
+            nursery.start_soon(self._count_peers, was_connected)
             nursery.start_soon(self._redial_when_asked)
-            nursery.start_soon(wait_to_be_dialled, machine, self._membership)
+            nursery.start_soon(wait_to_be_dialled, machine, self._membership, was_connected)
             if not self._membership.first:
                 await self._join()
             nursery.start_soon(self._refresh_members)
@@ -282,7 +283,7 @@ class Joining:
         self._introductions.made(peer, trio.current_time())
         return reply
 
-    async def _count_peers(self) -> None:
+    async def _count_peers(self, was_connected: trio.Event) -> None:
         """Report how many connections there are, for the isolation clock."""
         lifecycle = self._machine.lifecycle
         met: set[PeerID] = set()
@@ -291,6 +292,8 @@ class Joining:
             connected = set(await self._machine.host.peers())
             count = len(connected)
             lifecycle.peers_counted(count)
+            if connected:
+                was_connected.set()
             is_new = bool(connected - met)
             if is_new and self._members_known < MEMBERS_TO_REMEMBER:
                 self._machine.duplicate.look_now.set()  # look up the new peer's addresses in the DHT

@@ -48,8 +48,14 @@ def reach_of(invite: Invite) -> Reach:
     return "with a reply" if has_router_address(invite.addresses) else "local"
 
 
-async def wait_to_be_dialled(machine: Machine, membership: Membership) -> None:
-    """While this node is alone, keep its router open for the members that it knows."""
+async def wait_to_be_dialled(
+    machine: Machine, membership: Membership, was_connected: trio.Event
+) -> None:
+    """While this node is alone, keep its router open for the members that it knows.
+
+    Args:
+      was_connected: Set once this node has had a peer, after which it needs no reply code.
+    """
     needs_advice = bool(membership.addresses) and not machine.pausing.is_resting
     rounds = itertools.count(1)
     async with trio.open_nursery() as nursery:
@@ -57,7 +63,6 @@ async def wait_to_be_dialled(machine: Machine, membership: Membership) -> None:
             await trio.sleep(OPEN_EVERY_S if turn else OPEN_FIRST_S)
             own = machine.host.addresses()
             if await machine.host.peers():
-                needs_advice = False
                 continue
             targets = punch_targets((*membership.targets(machine.peer_id), *membership.followers))
             is_behind_router = any(map(is_public, own)) and not any(map(is_open, own))
@@ -68,6 +73,7 @@ async def wait_to_be_dialled(machine: Machine, membership: Membership) -> None:
             has_met = is_behind_router and membership.remembered
             if (
                 needs_advice
+                and not was_connected.is_set()
                 and turn >= (_REUNION_TURNS if has_met else 1)
                 and own
                 and not membership.first
