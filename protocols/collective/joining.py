@@ -57,7 +57,10 @@ class Calls:
         early = 0
         for index, version in list(self._versions.items()):
             fragment = fragments[index]
-            enough = fragment.trained >= self._enough or version == self._schedule.steps
+            # The last round takes any work. An empty update would dilute it, so one step is awaited.
+            lacks_only_step = not fragment.trained and step + 1 == version
+            is_last = version == self._schedule.steps
+            enough = fragment.trained >= self._enough or (is_last and not lacks_only_step)
             enough |= blocked and version <= step
             is_over = fragment.round_version >= version or fragment.round != "none"
             if is_over or enough:

@@ -78,7 +78,8 @@ class CollectiveSpec:
     influence of a Byzantine minority."""
     early_share: Fraction = 0.25
     """A peer joins a round that others have started once it has trained this share of `local_steps`,
-    so nobody waits for stragglers. With 1, every peer trains all of its steps."""
+    so nobody waits for stragglers. With 1, every peer trains all of its steps, except that the last
+    round takes any work."""
     group_max: Annotated[int, Range(2, 64)] = 64
     """Peers that average together. With a `recipe`, further peers wait in reserve for a seat.
     Without one they form several groups that train different models, so keep it above the run's size."""

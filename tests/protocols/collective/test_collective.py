@@ -17,6 +17,7 @@ from murmura.protocols.collective.events import (
 )
 from murmura.protocols.collective.fixed import fixed_collective
 from murmura.protocols.collective.fragments import Schedule
+from murmura.protocols.collective.joining import Calls
 from murmura.protocols.collective.messages import PeerStatus, RoundBegins
 from murmura.protocols.collective.rounds import FIRST_HASH, Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
@@ -154,6 +155,18 @@ def test_a_peer_that_has_trained_too_little_joins_as_soon_as_it_has_enough() -> 
     world.run(3.1)
     assert (core.state.step, core.state.joined_early) == (10, 1), "a quarter of the local steps"
     assert world.nodes[peer(0)].begun[0].weight == 3
+
+
+@pytest.mark.parametrize(
+    ("trained", "step", "joins"), [(0, 99, False), (1, 99, True), (0, 90, True), (1, 100, True)]
+)
+def test_a_peer_joins_the_last_round_without_work_only_if_it_is_far_behind(trained, step, joins):
+    """With one local step per round, an empty update would halve the other peer's last one."""
+    calls = Calls(SPECS[0], Schedule(fragments=1, local_steps=10, steps=100))
+    fragment = Fragment(trained=trained)
+    calls.hear(0, 100, step=step)
+    calls.follow([fragment], step, blocked=False)
+    assert fragment.is_called == joins
 
 
 def test_only_members_call_and_only_to_the_round_that_is_next() -> None:
