@@ -36,8 +36,9 @@ print("ends with", model.weight.tolist())
 
 def start(home: Path, invite: str, seed: int) -> subprocess.Popen[str]:
     home.mkdir()
+    # A test run in the background of a shell inherits an ignored SIGINT.
     return subprocess.Popen(
-        [sys.executable, "-u", "-c", SCRIPT, invite, str(seed)],
+        ["env", "--default-signal=INT", sys.executable, "-u", "-c", SCRIPT, invite, str(seed)],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         text=True,
