@@ -1,6 +1,9 @@
 """The clock of the in-memory tests."""
 
+import subprocess
+import sys
 import time
+from functools import partial
 
 import trio
 
@@ -26,5 +29,17 @@ def test_a_timeout_does_not_expire_early_while_a_thread_computes():
         started_s = trio.current_time()
         await trio.to_thread.run_sync(compute)
         assert 0.5 <= trio.current_time() - started_s < 1.5
+
+    virtual_time.run(main)
+
+
+def test_time_does_not_skip_while_a_child_process_computes():
+    program = "import time\nwhile time.process_time() < 1: pass"
+    compute = partial(subprocess.run, [sys.executable, "-c", program], check=True)
+
+    async def main():
+        started_s, cpu_s = trio.current_time(), time.process_time()
+        await trio.to_thread.run_sync(compute)
+        assert trio.current_time() - started_s - (time.process_time() - cpu_s) < 1
 
     virtual_time.run(main)
