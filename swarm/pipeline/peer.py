@@ -236,6 +236,9 @@ class PipelinePeer:
         self._incarnation = rng.getrandbits(62) if before is None else before
         self._given_up = given_up
         self.ledger = self._new_ledger(None)
+        if restart is not None and not restart.found.disk.claims:
+            # It votes and asks to join at once. Members would take a second incarnation as the end of the first.
+            self._incarnation = self.ledger.incarnation
         self.restarting: Restarting | None = None
         """Resumes the run after a restart from disk, until this node is a member."""
         self.rollback = Rollback(self, caller)

@@ -86,15 +86,17 @@ class Resuming:
         if found is not None and final is not None:
             disk = dataclasses.replace(found.disk, has_finished=True)
             found = dataclasses.replace(found, disk=disk)
-        if found is None or self.stage is None:
-            return found
+        if found is None:
+            return None
+        # Members that stopped before the first step have only the initial state to resume from.
+        if found.disk.newest.step == 0 and found.disk.newest.index and context.members_known:
+            goes_back = True
+        if self.stage is None:
+            return await self._with_initial(found) if goes_back else found
         if (sound := self._audits.step_max(found.disk.newest)) is not None:
             found = dataclasses.replace(found, disk=found.disk.until(sound))
             copies = [copy for copy in copies if copy.manifest.version <= sound]
             goes_back = goes_back or sound == context.run.first_step
-        # Members that stopped before the first step have only the initial state to resume from.
-        if found.disk.newest.step == 0 and found.disk.newest.index and context.members_known:
-            goes_back = True
         parts = list(map(part_name, range(self._spec.stages)))
         models = whole_models(copies, parts, self._audits.evidence(found.disk.newest).standing)
         step = models[0].step if models else None
@@ -105,6 +107,17 @@ class Resuming:
         """Load an offered state. The initial one has no file, and is built instead."""
         checkpoint = found.checkpoints.get(offer.root)
         return await self._load(checkpoint) if checkpoint is not None else None
+
+    async def _with_initial(self, found: FromDisk) -> FromDisk:
+        """Without copies, offer the initial state only if this node knows of no step."""
+        context = self._context
+        first_step = context.run.first_step
+        if found.disk.claims or found.disk.newest.step != first_step:
+            return found
+        stage = await trio.to_thread.run_sync(last_stage, context.folder / JOURNAL, context.me)
+        if stage is None:
+            return found
+        return dataclasses.replace(found, disk=found.disk.with_initial(stage, first_step))
 
     async def _copies(self) -> list[Checkpoint]:
         context = self._context

@@ -9,7 +9,9 @@ from unittest import mock
 import pytest
 import trio
 
+from murmura.protocols.pipeline.recovery.lost_majority import LostMajority
 from murmura.swarm.inputs.files.sparse_model import SparseModel
+from murmura.swarm.pipeline.recovery.journal import JOURNAL, stored_record
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play
 
@@ -18,6 +20,7 @@ pytestmark = pytest.mark.slow
 LONG = {"training.steps": 500}
 TWO_STAGES = KINDS["pipeline, replicas"].with_keys(LONG)
 THREE_STAGES = KINDS["pipeline"].with_keys(LONG)
+NO_COPIES = {"pipeline.copies": '"never"', "pipeline.audits": None}
 
 
 def copies(node):
@@ -222,6 +225,50 @@ def test_before_the_first_step_every_member_names_the_stage_without_a_host():
         nodes = await Run(world, THREE_STAGES).start(a="--stage 0", b="--stage 1")
         await trio.sleep(60)
         assert [node.progress.waiting_for for node in nodes] == ["peers for stages [2]"] * 2
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("keys", [{}, NO_COPIES], ids=["copies", "no copies"])
+@pytest.mark.parametrize("event", ["one crashes", "both crash", "both stop"])
+def test_a_run_that_is_interrupted_before_its_first_step_starts_once_it_has_all_hosts(event, keys):
+    async def scenario(world):
+        run = Run(world, THREE_STAGES.with_keys(keys))
+        owner, member = await run.start(a="--stage 0", b="--stage 1")
+        await trio.sleep(30)
+        # Of two members, the one with the smaller id has the majority.
+        nodes = sorted((owner, member), key=lambda node: node.peer_id)
+        lost = nodes[:1] if event == "one crashes" else nodes
+        for node in lost:
+            await (node.stop() if event == "both stop" else node.kill())
+        await trio.sleep(10)
+        for node in lost:
+            node.start()
+        await trio.sleep(60)
+        await run.join(world.node("c"), owner, f"--model {owner.files}/first-base")
+        await world.until(lambda: owner.step > 1 and member.step > 1, 300)
+
+    play(scenario)
+
+
+def test_a_late_offer_of_a_member_without_checkpoints_does_not_count_as_its_crash():
+    async def scenario(world):
+        run = Run(world, TWO_STAGES.with_keys(NO_COPIES))
+        owner, _, spare = await run.start(
+            a="--stage 0", b="--stage 1", c="--stage 1 --checkpoint-every-s 3600"
+        )
+        await world.until(lambda: spare.step > 1)
+        await spare.kill()
+        with mock.patch.object(
+            LostMajority, "back", autospec=True, side_effect=LostMajority.back
+        ) as back:
+            spare.start()
+            step = owner.step
+            await world.until(lambda: spare.progress.in_run and spare.step > step + 1)
+        assert back.called
+        admitted = stored_record(next(owner.state_dir.rglob(JOURNAL)).parent).view
+        announced = {call.args[3] for call in back.call_args_list}
+        assert announced == {admitted.find(spare.peer_id).incarnation}
 
     play(scenario)
 

@@ -19,6 +19,7 @@ Rules:
   - A forced term starts a separate history (`term`). Checkpoints of another history are never usable.
   - If replicas have different files for one step, the most common file wins, and the other replicas join as new peers.
   - In a run with copies, a term may start without some stages, so that it can admit their replacements (`copies`).
+    So may a term of any run that has only its initial state, because any node can build that.
   - A finished run resumes only from its last step, unless the term is forced.
   - Members of the newest known record are trusted, as everywhere in the ledger. Former members are trusted only about
     their checkpoints, and only where that loses nothing (`former_members`).
@@ -43,9 +44,9 @@ import enum
 import math
 import random
 from collections import Counter, deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, assert_never
+from typing import Final, TypeAlias, assert_never
 
 from murmura.protocols.core import Tick
 from murmura.protocols.ids import PeerID
@@ -67,6 +68,7 @@ from murmura.protocols.pipeline.recovery.restart_events import (
     WriteVote,
 )
 from murmura.protocols.pipeline.recovery.restart_messages import (
+    INITIAL,
     Back,
     Decided,
     Offer,
@@ -103,6 +105,8 @@ _PRESENT_BEATS: Final = 6
 """A peer counts as absent after this many heartbeat intervals of silence."""
 _TRY_SILENCES: Final = 4.0
 _JOIN_SILENCES: Final = 20.0
+_State: TypeAlias = tuple[int, int, bytes]
+"""The term, step and lineage that the offers of one state of the model share."""
 
 
 class Phase(enum.Enum):
@@ -581,16 +585,24 @@ class Restart:
             return False
         return is_of_history(self._newest, offer.epoch, offer.step)
 
-    def _may_lack_stages(self) -> bool:
+    def _may_lack_stages(self, offered: Collection[_State]) -> bool:
         """Half of the members are not enough: the other half may have been told to continue alone."""
         present = sum(peer in self.members for peer in (self.me, *self._backs))
-        return self._copied_step is not None and (self._new_term or 2 * present > len(self.members))
+        has_every_stage = self._copied_step is not None or self._has_only_initial(offered)
+        return has_every_stage and (self._new_term or 2 * present > len(self.members))
+
+    def _has_only_initial(self, offered: Collection[_State]) -> bool:
+        """Return whether nothing else is offered, and no absent node can have a trained state."""
+        first_step = self._settings.first_step
+        if set(offered) != {(0, first_step, INITIAL)}:
+            return False
+        return self._newest.step == first_step or self._resume_quorum().lacks_nobody
 
     def _plan(self, now_s: float) -> _Plan | None:
         """Return the newest step with the most stages present. If they are too few, set `waiting_because` and return None."""
         offers = {peer: back.claims for peer, (_, back) in self._backs.items()}
         offers[self.me] = self._offers
-        by_step: dict[tuple[int, int, bytes], dict[PeerID, Offer]] = {}
+        by_step: dict[_State, dict[PeerID, Offer]] = {}
         for peer, held in offers.items():
             for offer in held:
                 if self._counts(offer):
@@ -606,7 +618,7 @@ class Restart:
         plan = max(plans, key=lambda plan: plan.stages, default=None)
         if plan is not None and plan.stages == self._settings.stages:
             return plan
-        if plan is not None and self._may_lack_stages():
+        if plan is not None and self._may_lack_stages(by_step):
             return dataclasses.replace(plan, newer=True)
         newest = max(by_step, default=None)
         if newest is None:

@@ -7,7 +7,12 @@ from typing import TypeAlias
 
 from murmura.protocols.core import Tick
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.recovery.restart_messages import OFFERS_MAX, Offer, RestartMessage
+from murmura.protocols.pipeline.recovery.restart_messages import (
+    INITIAL,
+    OFFERS_MAX,
+    Offer,
+    RestartMessage,
+)
 from murmura.protocols.pipeline.view import Ballot, Record
 from murmura.protocols.schema import Natural
 
@@ -60,9 +65,13 @@ class Disk:
         """
         if step is not None:
             return replace(self, copied_step=step)
-        initial = [Offer(stage, first_step, 0, bytes(32), bytes(32))] if goes_back else []
-        claims = (*self.claims[: OFFERS_MAX - 1], *initial)
-        return replace(self, claims=claims, copied_step=first_step)
+        disk = self.with_initial(stage, first_step) if goes_back else self
+        return replace(disk, copied_step=first_step)
+
+    def with_initial(self, stage: int, first_step: int) -> Disk:
+        """Also offer a stage's initial state, which any node can build."""
+        initial = Offer(stage, first_step, 0, INITIAL, INITIAL)
+        return replace(self, claims=(*self.claims[: OFFERS_MAX - 1], initial))
 
 
 # --- events ---

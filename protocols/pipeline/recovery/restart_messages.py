@@ -14,6 +14,8 @@ from murmura.protocols.untrusted import Tagged
 
 OFFERS_MAX: Final = 64
 """The limit on one node's offers. It far exceeds the checkpoints kept per part."""
+INITIAL: Final = bytes(32)
+"""The lineage and the root of a stage's initial state, which has no record and no file."""
 
 
 @dataclass(frozen=True, slots=True)

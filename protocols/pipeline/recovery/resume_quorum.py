@@ -35,6 +35,10 @@ class ResumeQuorum:
     def is_quorum(self) -> bool:
         return self.members.is_quorum(self.voting)
 
+    @property
+    def lacks_nobody(self) -> bool:
+        return not self._away({*self.members, *self.others})
+
     def patience_silences(self, *, newer: bool) -> float:
         """Return how long to wait after the last arrival, in `silence_s`; 0 if no node is missing.
 

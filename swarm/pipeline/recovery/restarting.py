@@ -198,7 +198,9 @@ class Restarting:
         self._caller = caller
         self._folder = folder
         self._run = run
-        self._kept = Kept(incarnation=incarnation, vote=found.disk.vote)
+        # Without offers, this incarnation may be admitted at any moment, so it must never be reused.
+        reusable = incarnation if found.disk.claims else None
+        self._kept = Kept(incarnation=reusable, vote=found.disk.vote)
         self._on_disk = found.disk.incarnation is not None
         """Whether the incarnation is persisted, so that a restart would reuse it."""
         self._begin = begin

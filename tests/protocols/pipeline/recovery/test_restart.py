@@ -578,3 +578,19 @@ def test_a_finished_run_returns_to_an_earlier_step_only_by_force() -> None:
     world.cores[IDS[0]].force()
     world.pass_time(30.0)
     assert world.the_record().step == 100
+
+
+@pytest.mark.parametrize(
+    ("step", "returning", "trained", "starts"),
+    [(0, 3, False, True), (5, 4, False, True), (5, 3, False, False), (5, 4, True, False)],
+    ids=["untrained", "nobody has more", "an absent node may have more", "a node has more"],
+)
+def test_without_copies_only_the_initial_state_may_lack_stages(step, returning, trained, starts):
+    world = World()
+    world.disks = {peer: Disk(newest=record(step)) for peer in IDS[:4]}
+    world.disks[IDS[0]] = Disk(newest=record(0, index=3)).with_initial(0, 0)
+    if trained:
+        world.disks[IDS[2]] = Disk(newest=record(step), claims=(offer(2, step),))
+    world.back(*range(returning))
+    world.pass_time(60)
+    assert [begin.record.step for begin in world.begun.values()] == ([0] if starts else [])

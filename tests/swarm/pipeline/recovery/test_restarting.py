@@ -37,13 +37,17 @@ class Nobody:
 
 
 def with_node(
-    folder: Path, body: Callable[[Restarting], Awaitable[None]], *, problem: str = ""
+    folder: Path,
+    body: Callable[[Restarting], Awaitable[None]],
+    *,
+    problem: str = "",
+    claims: tuple[Offer, ...] = (CLAIM,),
 ) -> None:
     """Run `body` beside a node that waits as 7."""
     caller: Any = Nobody()
 
     async def main() -> None:
-        disk = Disk(newest=NEWEST, claims=(CLAIM,), may_vote=not problem)
+        disk = Disk(newest=NEWEST, claims=claims, may_vote=not problem)
         node = Restarting(
             RUN,
             ME,
@@ -97,6 +101,15 @@ def test_who_joins_as_a_newcomer_is_somebody_else_the_next_time(tmp_path: Path) 
         await until_kept(tmp_path, Kept())
 
     with_node(tmp_path, body)
+
+
+def test_a_node_without_offers_never_stores_its_incarnation(tmp_path: Path) -> None:
+    write_vote(tmp_path / VOTE, RUN, Kept(incarnation=6))
+
+    async def body(node: Restarting) -> None:
+        await until_kept(tmp_path, Kept())
+
+    with_node(tmp_path, body, claims=())
 
 
 def test_a_vote_that_cannot_be_read_stays_until_this_node_is_in_the_run(tmp_path: Path) -> None:
