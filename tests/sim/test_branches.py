@@ -13,7 +13,7 @@ import pytest
 import tests.sim.__main__ as command
 from tests.sim.engine.branches import Branches, Recorder, begin_recording, find_branches
 from tests.sim.engine.runner import Outcome, run_seed
-from tests.sim.engine.subject import Measured, measured_of, subject_of
+from tests.sim.engine.subject import MODES, Measured, measured_of, subject_of
 
 pytestmark = pytest.mark.sim
 MEASURED = measured_of("pipeline")
@@ -155,6 +155,12 @@ def test_a_missed_branch_fails_the_command(
 def test_an_excuse_for_nothing_fails_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
     assert run_command(monkeypatch, spare=set(), excused={SOME: "because"}, seeds=1) == 1
     assert run_command(monkeypatch, spare=set(), excused={"no such": "because"}, seeds=1) == 1
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_every_excused_branch_exists(mode: str) -> None:
+    measured = measured_of(mode)
+    assert not measured.excused.keys() - find_branches(measured.modules).by_name.keys()
 
 
 def test_few_seeds_prove_nothing_about_rare_branches(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -103,7 +103,7 @@ def test_the_run_survives_each_loss(seed):
             property(lambda self: self.remaining_s is not None and self.is_replaced),
             "did not wait",
         ),
-        (Restart, "_may_lack_stages", lambda self: False, "stuck"),
+        (Restart, "_may_lack_stages", lambda *_: False, "stuck"),
     ],
 )
 def test_an_injected_bug_is_caught(monkeypatch, owner, name, bug, symptom):
