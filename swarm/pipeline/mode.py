@@ -73,6 +73,7 @@ from murmura.swarm.pipeline.recovery.recorder import Recorder
 from murmura.swarm.pipeline.recovery.restarting import RestartOptions
 from murmura.swarm.pipeline.recovery.sealing import Sealing
 from murmura.swarm.pipeline.recovery.superseded import Superseded
+from murmura.swarm.pipeline.recovery.vote_file import discard_vote
 from murmura.swarm.pipeline.recutting import StageRecutter, adopt_recut_best
 from murmura.swarm.pipeline.resuming import Resuming
 from murmura.swarm.pipeline.services import (
@@ -242,6 +243,10 @@ class PipelineMode:
             initial=self._initial_state(resources),
             given_up=self._given_up,
         )
+        if options.founder and node_options.begin_anew:
+            # Otherwise the next restart would wait for the members of the abandoned history.
+            self._journal.put_aside()
+            discard_vote(context.folder)
         self._final = FinalValidation(wanted=node_options.train and self._spec.evaluate_every > 0)
         self._divergence.resume(background_of(self._run, context.checkpoints.best.history))
         self._score.wanted = node_options.train and self._run.has_conversations

@@ -273,6 +273,30 @@ def test_a_late_offer_of_a_member_without_checkpoints_does_not_count_as_its_cras
     play(scenario)
 
 
+@pytest.mark.parametrize("keys", [{}, NO_COPIES], ids=["copies", "no copies"])
+def test_a_new_swarm_resumes_without_the_members_of_the_old_one(keys):
+    async def scenario(world):
+        run = Run(world, TWO_STAGES.with_keys(keys))
+        owner, *former = await run.start(a="--stage 0", b="--stage 1", c="--stage 1")
+        await world.until(lambda: owner.step > 10)
+        for node in owner, *former:
+            await node.kill()
+        line = owner.line
+        owner.start(f"{line} --new-swarm")
+        member = world.node("d")
+        await run.join(member, owner, f"--model {owner.files}/first-base")
+        await world.until(lambda: member.step > 2)
+        async with trio.open_nursery() as nursery:
+            for node in owner, member:
+                nursery.start_soon(node.stop)
+        owner.start(line)
+        member.start()
+        await world.until(lambda: owner.step == member.step == 7, 300)
+        assert not owner.status()["services"]["pipeline"]["warnings"]
+
+    play(scenario)
+
+
 def test_a_rewind_counts_the_steps_that_are_on_no_disk_yet():
     async def scenario(world):
         owner, _ = await Run(world, TWO_STAGES).start(a="", b="")

@@ -50,6 +50,12 @@ def write_vote(path: Path, run: RunID, kept: Kept) -> bool:
     return True
 
 
+def discard_vote(folder: Path) -> None:
+    """Delete the vote of an abandoned history, on a best-effort basis."""
+    with suppress(OSError):
+        (folder / VOTE).unlink()
+
+
 def sync_file(path: Path) -> None:
     """Flush a file to disk, on a best-effort basis. Call it in a thread."""
     with suppress(OSError):
