@@ -75,7 +75,7 @@ class Resuming:
         if self.stage is not None:
             part = part_name(self.stage)
             candidates += [copy for copy in copies if copy.manifest.part == part]
-            # Of one step, only a node's first offer counts.
+            # Of one step, a node's first offer is preferred.
             candidates.sort(key=lambda c: (c.manifest.order, c.manifest.part == part), reverse=True)
         # Verify checkpoints before offering them, because others will depend on them.
         verified = [c for c in candidates if await context.checkpoints.load(c, None) is not None]

@@ -7,7 +7,8 @@ resumes from the newest step for which every stage is on some disk, with the nod
 Rules:
   - Each term is one instance of single-decree Paxos. A node persists its promises and accepts before it sends them
     (`WriteVote`), so another crash cannot retract them. A node that cannot read its vote abstains (`Disk.may_vote`) until
-    it has been in the run again.
+    it has been in the run again. So does one whose vote is for a later term than the next, until it learns that term's
+    predecessor again: that vote has replaced the one that it would need.
   - A node that crashes while it waits returns with the same incarnation (`Disk.incarnation`). It has been in no run since,
     so it has forgotten nothing, and a first record that names it remains valid.
   - The acceptors are the members of the newest record. If a quorum of them has returned from disk, no quorum of the old
@@ -51,6 +52,7 @@ from typing import Final, TypeAlias, assert_never
 from murmura.protocols.core import Tick
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import LedgerSettings
+from murmura.protocols.pipeline.recovery.choice import choose_offers
 from murmura.protocols.pipeline.recovery.former_members import Circle, continues_from
 from murmura.protocols.pipeline.recovery.merge import gives_way
 from murmura.protocols.pipeline.recovery.restart_events import (
@@ -81,7 +83,7 @@ from murmura.protocols.pipeline.recovery.restart_messages import (
     Running,
 )
 from murmura.protocols.pipeline.recovery.resume_quorum import ResumeQuorum
-from murmura.protocols.pipeline.term import begun_alone, is_too_far
+from murmura.protocols.pipeline.term import begun_alone, history_of, is_too_far
 from murmura.protocols.pipeline.view import (
     FORK_ABSENT_MAX,
     FORKS_MAX,
@@ -339,7 +341,7 @@ class Restart:
         """Promise or accept, unless a higher ballot was promised. A node that is joining or has resumed does not vote."""
         if self.phase is not Phase.WAITING or asked.epoch != self._newest.epoch + 1:
             return []
-        if not self._may_vote or self.me not in self.members:
+        if self._abstains or self.me not in self.members:
             return []
         ballot = asked.ballot
         if ballot.peer != peer or ballot.round > ROUND_MAX:
@@ -364,6 +366,14 @@ class Restart:
             )
             reply = RestartAccepted(asked.epoch, ballot)
         return self._write(vote, Tell(peer, reply))
+
+    @property
+    def _abstains(self) -> bool:
+        """Whether this node does not know what it has promised for the next term."""
+        term = self._newest.epoch + 1
+        voted = self._vote.epoch if self._vote is not None else term
+        is_replaced = voted > term and history_of(voted) == history_of(term)
+        return is_replaced or not self._may_vote
 
     def _present_vote(self) -> Vote | None:
         """Return this node's vote for the next term. Votes for terms that have started are obsolete."""
@@ -510,7 +520,7 @@ class Restart:
             return [Join(False)]
         long_ago_s = now_s - _PRESENT_BEATS * self._settings.heartbeat_s
         self._backs = {peer: found for peer, found in self._backs.items() if found[0] >= long_ago_s}
-        back = Back(self._incarnation, self._newest, self._offers, self._may_vote)
+        back = Back(self._incarnation, self._newest, self._offers, not self._abstains)
         effects: list[Effect] = [Tell(peer, back) for peer in self._circle.audience(self.members)]
         return effects + self._go_on(now_s)
 
@@ -536,7 +546,7 @@ class Restart:
 
     def _resume_quorum(self) -> ResumeQuorum:
         voting = [peer for peer, (_, back) in self._backs.items() if back.may_vote]
-        if self._may_vote:
+        if not self._abstains:
             voting.append(self.me)
         present = {self.me, *self._backs}
         return ResumeQuorum(
@@ -602,16 +612,16 @@ class Restart:
         """Return the newest step with the most stages present. If they are too few, set `waiting_because` and return None."""
         offers = {peer: back.claims for peer, (_, back) in self._backs.items()}
         offers[self.me] = self._offers
-        by_step: dict[_State, dict[PeerID, Offer]] = {}
+        by_step: dict[_State, dict[PeerID, list[Offer]]] = {}
         for peer, held in offers.items():
             for offer in held:
                 if self._counts(offer):
                     key = offer.epoch, offer.step, offer.lineage
-                    by_step.setdefault(key, {}).setdefault(peer, offer)
+                    by_step.setdefault(key, {}).setdefault(peer, []).append(offer)
         is_final = self._has_finished and self._newest.step == self._settings.steps
         oldest = self._settings.steps if is_final and not self._new_term else self._copied_step
         plans = [
-            _Plan(key[1], _of_most(by_step[key]), newer=key != max(by_step))
+            _Plan(key[1], _of_most(choose_offers(by_step[key])), newer=key != max(by_step))
             for key in sorted(by_step, reverse=True)
             if key[1] >= (oldest or 0)
         ]
@@ -624,7 +634,7 @@ class Restart:
         if newest is None:
             self.waiting_because = "a returning member with a checkpoint of this history"
         else:
-            there = {offer.stage for offer in by_step[newest].values()}
+            there = {offer.stage for offer in choose_offers(by_step[newest]).values()}
             absent = [stage for stage in range(self._settings.stages) if stage not in there]
             self.waiting_because = (
                 f"{INCOMPLETE}: of step {newest[1]} no returning member has stages {absent}"

@@ -500,6 +500,17 @@ def test_who_cannot_read_its_vote_does_not_vote_and_goes_on_with_the_others() ->
     assert world.disks[IDS[1]].vote is None
 
 
+@pytest.mark.parametrize(("term", "votes"), [(1, True), (2, False), (WORD + 1, True)])
+def test_a_vote_for_a_later_term_of_this_history_makes_a_node_abstain(term, votes):
+    world = World()
+    vote = Vote(epoch=term, promised=Ballot(3, IDS[0]))
+    world.disks[IDS[0]] = dataclasses.replace(world.disks[IDS[0]], vote=vote)
+    world.back(0, 1)
+    world.pass_time(60.0)
+    assert bool(world.begun) == votes
+    assert votes or "--new-epoch" in world.cores[IDS[1]].waiting_because
+
+
 def test_who_cannot_read_its_vote_is_no_part_of_a_majority_and_the_reason_says_so() -> None:
     world = World()
     for k in (0, 1):
