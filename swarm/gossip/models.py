@@ -145,7 +145,7 @@ class Models:
         if (evaluator := self.learner.evaluator) is None:
             return None
         batch = evaluator.batches(self.learner.trained)
-        return evaluator.loss_on(vector, batch), evaluator.loss_on(self.learner.flat, batch)
+        return evaluator.score(vector, batch), evaluator.score(self.learner.flat, batch)
 
     def is_much_worse(self, part: int, models: Sequence[Received]) -> bool:
         """Return whether one of these parts, in place of ours, clearly raises the loss on our data."""

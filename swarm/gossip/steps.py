@@ -92,9 +92,10 @@ class Steps:
             return self._train_share(assignment, correction)
         self._untested = 0
         batch = evaluator.batch_at(assignment.positions)
-        before = evaluator.score(models.learner.flat, batch)
+        before = evaluator.training_score(models.learner.flat, batch)
         trained = self._train_share(assignment, correction)
-        models.screen.note_gain((before - evaluator.score(models.learner.flat, batch)) / rate)
+        after = evaluator.training_score(models.learner.flat, batch)
+        models.screen.note_gain((before - after) / rate)
         return trained
 
     def _train_share(self, assignment: Assignment, correction: Correction) -> TrainedBatch:

@@ -65,6 +65,6 @@ class TimedLearner(Learner):
         self.thread.owed_s += seconds
         return super().try_gradient(batch, read)[0], seconds
 
-    def score(self, vector: Tensor, batch: Batch) -> float:
+    def training_score(self, vector: Tensor, batch: Batch) -> float:
         self.thread.owed_s += self.cost.step_s(len(batch.x)) / 3
-        return super().score(vector, batch)
+        return super().training_score(vector, batch)

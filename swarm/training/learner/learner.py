@@ -34,6 +34,7 @@ from murmura.swarm.training.learner.perturbation import Perturbation
 from murmura.swarm.training.learner.prefetch import NextBatch
 from murmura.swarm.training.learner.sample import Sample, Turns
 from murmura.swarm.training.learner.task import Batch, Batches, Evaluation, Task
+from murmura.swarm.training.rehearsal.whole import without_conversations
 
 T = TypeVar("T")
 _LATE_WARMUP_STEPS: Final = 8
@@ -246,6 +247,17 @@ class Learner:
             return self._compute(batch, gradient=False)
 
     def score(self, vector: Tensor, batch: Batch) -> float:
+        """Return the loss by which members judge a model: `training_score` without rehearsal.
+
+        Honest training raises the rehearsal's loss, which starts at zero. In bfloat16 it does so by
+        several nats at first, because the gradient ignores changes that round away.
+        """
+        if self._run.training.rehearsal:
+            x, y = without_conversations(batch.x, batch.y)
+            batch = replace(batch, x=x, y=y)
+        return self.training_score(vector, batch)
+
+    def training_score(self, vector: Tensor, batch: Batch) -> float:
         """Like `loss_on`, without dropout, so that two results can be compared."""
         self.hosted.module.eval()
         try:
@@ -262,14 +274,14 @@ class Learner:
 
     @torch.no_grad()
     def perturbed_loss(self, origin: Tensor, perturbation: Perturbation, batch: Batch) -> float:
-        """Return the `score` at `origin + perturbation`, and leave the parameters at `origin` (n,).
+        """Return the `training_score` at `origin + perturbation`. The parameters end at `origin` (n,).
 
         They are restored by copying, because subtracting the perturbation would not be exact.
         """
         try:
             for span in spans(len(origin)):
                 self.flat[span] = perturbation[span].add_(origin[span])
-            return self.score(self.flat, batch)
+            return self.training_score(self.flat, batch)
         finally:
             spool.copy_into(self.flat, origin)
 

@@ -78,11 +78,11 @@ class Rehearsal:
     def losses(self, module: nn.Module, x: Tensor, y: Tensor) -> Tensor:
         """Like `example_losses`. A sample's loss includes that of its conversation."""
         y = y.cpu()
-        marks = F.pad(y[:, 1:] <= _FIRST_MARK, (1, 0))
+        marks = _marks(y)
         chosen = (_FIRST_MARK - y[marks]).tolist()
-        appended = marks.cumsum(dim=1) > 0
-        x = _stacked(x.cpu().masked_fill(appended, PADDING), self._x[chosen], PADDING)
-        y = _stacked(y.masked_fill(appended, IGNORED), self._y[chosen], IGNORED)
+        x, y = without_conversations(x.cpu(), y)
+        x = _stacked(x, self._x[chosen], PADDING)
+        y = _stacked(y, self._y[chosen], IGNORED)
         length = int((x != PADDING).sum(dim=1).max())
         x, y = x[:, :length], y[:, :length]
         if not chosen:
@@ -93,6 +93,16 @@ class Rehearsal:
         losses = mixed_losses(self._spec, module, x, y, soft, taught=taught)
         owners = send(marks.nonzero()[:, 0], losses.device)
         return losses[:taught].index_add(0, owners, losses[taught:])
+
+
+def without_conversations(x: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
+    """Replace what `Rehearsal.attach` has appended to the samples (B, T) by padding."""
+    appended = _marks(y).cumsum(dim=1) > 0
+    return x.masked_fill(appended, PADDING), y.masked_fill(appended, IGNORED)
+
+
+def _marks(y: Tensor) -> Tensor:
+    return F.pad(y[:, 1:] <= _FIRST_MARK, (1, 0))
 
 
 def _stacked(upper: Tensor, lower: Tensor, padding: int) -> Tensor:
