@@ -126,6 +126,12 @@ def is_public(address: str) -> bool:
     return not any(host in network for network in _HOMES)
 
 
+def is_loopback(address: str) -> bool:
+    """Tell whether only this machine can dial an address."""
+    host = host_of(address)
+    return host is not None and host.is_loopback
+
+
 def is_open(address: str) -> bool:
     """Return whether others can probably dial this address unprompted.
 

@@ -15,8 +15,8 @@ from murmura.node.commands.user_service.managers import service_manager
 from murmura.node.errors import ConfigError, NodeError
 from murmura.node.machine.host.config import EffectiveSettings, NodeConfig
 from murmura.node.modes import info_of
+from murmura.node.stored.forecast.cpu_speed import measured_node
 from murmura.node.stored.forecast.disk import DiskUse
-from murmura.node.stored.forecast.hardware import Hardware
 from murmura.node.stored.forecast.job import job_seconds
 from murmura.node.stored.forecast.memory import expected_peak
 from murmura.node.stored.forecast.plan import estimate
@@ -91,7 +91,7 @@ def _costs(run: RunSpec, config: NodeConfig, storage: Storage) -> Iterator[str]:
     info = info_of(run.mode)
     if info.estimator and run.model.transformer:
         nodes = max(2, info.nodes_to_start(run))
-        hardware = Hardware.of_node(config)
+        hardware = measured_node(config, run.model.transformer.width)
         seconds = job_seconds(run, estimate(run, hardware, nodes).seconds, nodes, hardware)
         yield f"Time: about {duration(seconds)} in all, on {nodes} machines like this one."
         yield f"Traffic: {traffic_summary(run, hardware, nodes)}."

@@ -10,10 +10,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from murmura.node.machine.host.config import NodeConfig
+from murmura.node.stored.forecast.cpu_speed import uses_cpu_bfloat16
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.memory import Memory, idle_memory, usable_memory
-from murmura.swarm.runtime.hosting.speedups import BFLOAT16_CPU_FLAGS
-from murmura.swarm.runtime.system.readings import cpu_flags
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,7 +43,7 @@ class FounderMachine:
             upload_bytes_s=Hardware.of_node(config).stated_upload_bytes_s,
             has_bitsandbytes=importlib.util.find_spec("bitsandbytes") is not None,
             threads=config.compute_threads,
-            has_cpu_bfloat16=config.cpu_bfloat16 and bool(BFLOAT16_CPU_FLAGS & cpu_flags()),
+            has_cpu_bfloat16=uses_cpu_bfloat16(config),
             free_gpu_bytes=usable_memory(config).gpu_bytes,
             free_disk_bytes=_free_bytes(state_dir.absolute()),
             checkpoints_kept=config.checkpoints_kept,

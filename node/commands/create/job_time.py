@@ -67,7 +67,7 @@ def timed_hardware(choices: Choices, founder: FounderMachine, width: int) -> Har
     hardware = choices.hardware(founder)
     if not choices.compute(founder).is_cpu:
         return hardware
-    cpu = replace(measured_cpu(founder.threads, width), has_bfloat16=founder.has_cpu_bfloat16)
+    cpu = measured_cpu(founder.threads, width, has_bfloat16=founder.has_cpu_bfloat16)
     return replace(hardware, compute=cpu)
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from murmura.node.commands.doctor.finding import Finding
-from murmura.protocols.addresses import host_of, is_open, is_public
+from murmura.protocols.addresses import is_loopback, is_open, is_public
 from murmura.protocols.reach import NO_WAY_IN
 from murmura.protocols.status.node import NodeStatus
 
@@ -35,9 +35,7 @@ def from_outside(status: NodeStatus) -> Iterator[Finding]:
 
 def only_at_home(addresses: Iterable[str]) -> bool:
     """Return whether these addresses probably reach only a private network. Loopback means one machine."""
-    hosts = [host_of(address) for address in addresses]
-    elsewhere = any(host is None or not host.is_loopback for host in hosts)
-    return elsewhere and not any(map(is_open, addresses))
+    return not (all(map(is_loopback, addresses)) or any(map(is_open, addresses)))
 
 
 def what_to_do(addresses: Iterable[str]) -> str:

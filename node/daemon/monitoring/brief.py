@@ -28,9 +28,10 @@ from murmura.node.modes import info_of
 from murmura.node.stored.status_view.figures import ProgressFigures
 from murmura.node.stored.status_view.notices import further_text
 from murmura.node.stored.status_view.view import StatusView
-from murmura.protocols.addresses import is_open
+from murmura.protocols.addresses import is_loopback, is_open
 from murmura.protocols.answers import Answers, answers_text, earlier_text
 from murmura.protocols.evidence import ROWS_MIN
+from murmura.protocols.invite import Invite
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.overfitting import Overfitting
@@ -265,23 +266,30 @@ def _invitation(participation: Participation, *, shows_secret: bool) -> Iterator
     invite = participation.membership.invite(participation.machine.host.addresses())
     join = participation.join_command()
     reach = reach_of(invite)
-    has_tried = participation.machine.config.internet
-    elsewhere = (
-        "a relay, see `murmura help connecting`" if has_tried else "`murmura train DATA --internet`"
-    )
-    where = f" in your network (elsewhere: {elsewhere})" if reach == "local" else ""
+    joiners = possible_joiners(invite, has_tried_internet=participation.machine.config.internet)
     if invite.is_secret and not shows_secret:
-        yield complete_hints(f"`murmura invite` prints the invite for machines{where}.")
+        yield complete_hints(f"`murmura invite` prints the invite for {joiners}.")
         if join.data:
             yield f"They join with: {join.short_text('INVITE')}"
     else:
-        yield f"Other machines{where} join with:"
+        yield f"Other {joiners} join with:"
         yield f"  {join.short_text(invite.to_text())}"
     if reach == "with a reply":
         how = "paste it here, and press Enter" if _has_keyboard() else "use `murmura connect CODE`"
         yield complete_hints(f"A machine on another network then prints a reply code: {how}.")
     audience = "private" if invite.is_secret else "public"
     yield f"The run is {audience}; {join.note}." if join.note else f"The run is {audience}."
+
+
+def possible_joiners(invite: Invite, *, has_tried_internet: bool) -> str:
+    """Name those that can use an invite."""
+    if reach_of(invite) != "local":
+        return "machines"
+    if invite.addresses and all(map(is_loopback, invite.addresses)):
+        return "nodes on this machine (it has only a loopback address)"
+    if has_tried_internet:
+        return "machines in your network (elsewhere: a relay, see `murmura help connecting`)"
+    return "machines in your network (elsewhere: `murmura train DATA --internet`)"
 
 
 async def _wait_for_mapping(participation: Participation) -> None:

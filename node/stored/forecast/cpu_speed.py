@@ -9,7 +9,10 @@ from typing import Final
 
 import numpy as np
 
-from murmura.node.stored.forecast.hardware import FlopRate
+from murmura.node.machine.host.config import NodeConfig
+from murmura.node.stored.forecast.hardware import FlopRate, Hardware
+from murmura.swarm.runtime.hosting.speedups import BFLOAT16_CPU_FLAGS
+from murmura.swarm.runtime.system.readings import cpu_flags
 
 _SIDE: Final = 64
 """Products of this size stay on one thread."""
@@ -22,11 +25,24 @@ _SERIAL_SHARE: Final = 0.1
 """The part of a step that further threads are assumed not to shorten."""
 
 
-def measured_cpu(threads: int, width: int) -> FlopRate:
+def measured_node(config: NodeConfig, width: int) -> Hardware:
+    """Like `Hardware.of_node`, with the measured speed if the node trains on its CPU."""
+    hardware = Hardware.of_node(config)
+    if not (isinstance(hardware.compute, FlopRate) and hardware.compute.is_cpu):
+        return hardware
+    cpu = measured_cpu(config.compute_threads, width, has_bfloat16=uses_cpu_bfloat16(config))
+    return replace(hardware, compute=cpu)
+
+
+def uses_cpu_bfloat16(config: NodeConfig) -> bool:
+    return config.cpu_bfloat16 and bool(BFLOAT16_CPU_FLAGS & cpu_flags())
+
+
+def measured_cpu(threads: int, width: int, *, has_bfloat16: bool = False) -> FlopRate:
     """Return the speed at which this many threads train a transformer of this width."""
     speedup = 1 / (_SERIAL_SHARE + (1 - _SERIAL_SHARE) / threads)
     flops = core_flops() * speedup * width / (width + _HALF_SPEED_WIDTH)
-    return replace(FlopRate.of_cpu(threads), flops=(flops,))
+    return replace(FlopRate.of_cpu(threads), flops=(flops,), has_bfloat16=has_bfloat16)
 
 
 @functools.cache

@@ -1,18 +1,23 @@
 """`murmura new` forecasts the whole job, and keeps watching it to a tenth."""
 
+import re
 from dataclasses import replace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from murmura.node.commands.cli import lending
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.drafting import draft_run
+from murmura.node.commands.create.founder import FounderMachine
 from murmura.node.commands.create.job_time import duration_advice, timed_hardware, whole_job_seconds
+from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.forecast import cpu_speed
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.job import job_seconds
 from murmura.node.stored.forecast.plan import plan_for
+from murmura.node.stored.forecast.requirements import Storage
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import LoraSpec
 from testkit.node.create.findings import findings
@@ -125,3 +130,17 @@ def test_the_stated_time_allows_for_bfloat16_instructions(monkeypatch, width, st
         return whole_job_seconds(run, hardware, max(1, stages))
 
     assert seconds() / seconds(has_cpu_bfloat16=True) == pytest.approx(speedup, rel=0.02)
+
+
+@pytest.mark.parametrize("flops", [1e10, 1e11])
+@pytest.mark.parametrize("flags", [set(), {"avx512_bf16"}])
+def test_join_states_the_same_time_as_train(monkeypatch, tmp_path, flops, flags):
+    monkeypatch.setattr(cpu_speed, "core_flops", lambda: flops)
+    monkeypatch.setattr(cpu_speed, "cpu_flags", lambda: flags)
+    config = NodeConfig(device="cpu")
+    run, choices = tuning(1000)
+    found = replace(findings(MODEL), machine=FounderMachine.read(config, 2, tmp_path))
+    founder, *_ = duration_advice(run, choices, found)
+    costs = "\n".join(lending._costs(run, config, Storage(0, checkpoint_bytes=0)))
+    time = re.search(r"Time: about (.*) in all", costs)[1]
+    assert founder.endswith(f"or {time} with 20 Mbit/s of upload")

@@ -1,13 +1,18 @@
-"""The closing lines of `murmura train` and `murmura join`."""
+"""The invitation and the closing lines of `murmura train` and `murmura join`."""
 
 from pathlib import Path
 from unittest import mock
 
-from murmura.node.daemon.monitoring.brief import Brief
+import pytest
+
+from murmura.node.daemon.monitoring.brief import Brief, possible_joiners
 from murmura.node.stored.status_view.figures import ProgressFigures
 from murmura.protocols.answers import Answers, GeneralScore, Score
+from murmura.protocols.ids import RunID
+from murmura.protocols.invite import Invite
 from murmura.protocols.run.overfitting import Overfitting
 from murmura.protocols.validation import ValidationHistory
+from testkit.fakes.signer import SeededSigner
 
 
 def closing(*, lost=0, rows=20, invites=True, rehearsal=False):
@@ -32,3 +37,17 @@ def test_advice_suits_the_command_that_was_typed():
     assert "`--rehearse`" in closing(lost=9)[-1]
     assert "`--learning-rate 0.001`" in closing(lost=9, rehearsal=True)[-1]
     assert closing(lost=9, invites=False)[-1] == "Tuning has cost general knowledge."
+
+
+@pytest.mark.parametrize(
+    ("hosts", "joiners"),
+    [
+        (["ip4/127.0.0.1", "ip6/::1"], "nodes on this machine"),
+        (["ip4/127.0.0.1", "ip4/192.168.1.7"], "machines in your network"),
+        (["dns4/node.example.org"], "machines"),
+    ],
+)
+def test_only_those_that_can_dial_a_node_are_invited(hosts, joiners):
+    addresses = tuple(f"/{host}/tcp/4001/p2p/{SeededSigner(1).peer_id}" for host in hosts)
+    invite = Invite(run=RunID(bytes(32)), addresses=addresses)
+    assert possible_joiners(invite, has_tried_internet=False).split(" (")[0] == joiners

@@ -9,7 +9,7 @@ import click
 from murmura.node.commands.cli.chosen_node import ChosenNode
 from murmura.node.commands.cli.options import json_option, node_options, print_json
 from murmura.node.commands.doctor.from_outside import only_at_home
-from murmura.protocols.addresses import host_of, is_public
+from murmura.protocols.addresses import host_of, is_loopback, is_public
 
 
 @click.command()
@@ -39,7 +39,7 @@ def command(*, as_json: bool, node: ChosenNode) -> None:
         )
     if relay := answer.get("relay_addresses"):
         click.echo(f"Members meet at the relay {relay[0]}.", err=True)
-    elif all(address.startswith(("/ip4/127.", "/ip6/::1/")) for address in answer["addresses"]):
+    elif all(map(is_loopback, answer["addresses"])):
         click.echo(
             "The invite has loopback addresses only, so it works only on this machine; see `murmura run --listen` and `murmura run --announce`.",
             err=True,
