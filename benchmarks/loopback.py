@@ -41,7 +41,7 @@ class Members:
 
     def start(self, command: Sequence[str] = MURMURA) -> LocalNode:
         """Found the run, or join it with an invite from its newest member."""
-        role: tuple[str, ...] = ("--run", str(self._run_file), "--private")
+        role: tuple[str, ...] = ("--run", str(self._run_file))
         if self.nodes:
             role = ("--join", self.nodes[-1].ask("invite")["invite"], *self._inputs)
         node = LocalNode(state_dir(self._run_file, len(self.nodes)), *role, *USUAL, command=command)

@@ -105,6 +105,7 @@ def _six(folder: Path) -> dict[str, float]:
                     folder / f"six{number}",
                     "--run",
                     str(run),
+                    "--public",
                     *IDLE_FLAGS,
                     *(
                         ("--listen", address)

@@ -134,7 +134,7 @@ async def _start(world: World, inputs: Inputs) -> list[Node]:
         node.layer_s = _LAYER_S / speed
     run_file = await owner.output(f"new {inputs.text} --model {inputs.base} {_OPTIONS}")
     await trio.Path("run.toml").write_text(run_file)
-    owner.start("--run run.toml --private")
+    owner.start("--run run.toml")
     join = f"--join {await owner.invite()}"
     second.start(join)
     third.start(join)

@@ -163,7 +163,7 @@ async def _start(case: Case, inputs: Inputs, world: World) -> list[Node]:
     if not case.defended:
         text = text.replace("audits = true", "audits = false")
     await trio.Path("run.toml").write_text(text)
-    owner.start("--run run.toml --private --stage 0")
+    owner.start("--run run.toml --stage 0")
     invite = await owner.invite()
     for node, stage in zip(others, (1, 2, (case.stage + 1) % _STAGES), strict=True):
         node.start(f"--join {invite} --stage {stage}")

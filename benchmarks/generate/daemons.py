@@ -57,7 +57,7 @@ def running(
             flags.extend(("--run", str(run), "--threads", str(threads), "--nice", "0"))
             flags.extend(("--no-checkpoints", "--notices", "off"))
             if nodes:
-                flags.extend(("--bootstrap", nodes[0].ask("id")["addresses"][0]))
+                flags.extend(("--join", nodes[0].ask("invite")["invite"]))
             if links is not None:
                 flags.extend(links.flags_for(name))
             nodes.append(stack.enter_context(LocalNode(folder / name, *flags, command=command)))

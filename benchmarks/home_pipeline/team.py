@@ -92,7 +92,7 @@ def open_team(run_file: Path, tflops: Sequence[float]) -> Iterator[Team]:
         homes = open_homes("forwarding", "forwarding", "forwarding", delay_ms=_ROUND_TRIP_MS / 4)
         team = Team(stack.enter_context(homes), [])
         team.limit_uploads()
-        role: tuple[str, ...] = ("--run", str(run_file), "--private")
+        role: tuple[str, ...] = ("--run", str(run_file))
         for home, speed in zip(_HOMES, tflops, strict=True):
             enter = "nsenter", f"--net={team.homes.namespace(home)}"
             node = LocalNode(

@@ -67,7 +67,7 @@ def run_job(folder: Path, nodes: int, arguments: Sequence[str | Path]) -> Job:
             node = LocalNode(folder / str(index), *flags, command=(*on_core(index), *MURMURA))
             return stack.enter_context(node)
 
-        founder = start(0, "--run", str(run_file), "--private", "--export", str(export))
+        founder = start(0, "--run", str(run_file), "--export", str(export))
         founder.wait_ready()
         for index in range(1, nodes):
             start(index, "--join", founder.ask("invite")["invite"])

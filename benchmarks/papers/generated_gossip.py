@@ -42,7 +42,7 @@ async def _final_loss(world: World, *, seed: int, correct: bool) -> float:
     spec = parsed(text).settings(GossipSpec)
     assert (spec.same_start, spec.correct) == (True, correct), "the generated settings have changed"
     await trio.Path("run.toml").write_text(f"seed = {seed}\n{text}")
-    owner.start("--run run.toml --private")
+    owner.start("--run run.toml")
     invite = await owner.invite()
     for node in others:
         node.start(f"--join {invite}")

@@ -55,7 +55,7 @@ def _rate(run: Path, added_ms: int) -> float:
                 outside,
             ]
             if nodes:
-                flags += ["--bootstrap", nodes[0].ask("id")["addresses"][0]]
+                flags += ["--join", nodes[0].ask("invite")["invite"]]
             usual = ("--threads", "1", "--nice", "0", "--no-checkpoints", "--notices", "off")
             command = ("nsenter", f"--net={homes.namespace(home)}", *MURMURA)
             environ = {**os.environ, "HOME": str(folder)}

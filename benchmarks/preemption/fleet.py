@@ -35,7 +35,7 @@ class Fleet:
         self.nodes: dict[str, LocalNode] = {}
         """By name, those that were started and have not been ended."""
         self.names = tuple(names)
-        self._flags = ("--run", str(run_file), "--threads", "1", "--nice", "0", *flags)
+        self._flags = ("--run", str(run_file), "--public", "--threads", "1", "--nice", "0", *flags)
         self._listen: dict[str, str] = {}
         self._bootstrap: list[str] = []
         for name, port in zip(self.names, _free_ports(len(self.names)), strict=True):

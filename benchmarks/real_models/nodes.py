@@ -78,11 +78,7 @@ def train(
     """
     usual = ("--threads", "1", "--nice", "0", "--notices", "off")
     with ExitStack() as stack:
-        nodes = [
-            stack.enter_context(
-                LocalNode(folder / "0", "--run", str(run_file), "--share-text", *usual)
-            )
-        ]
+        nodes = [stack.enter_context(LocalNode(folder / "0", "--run", str(run_file), *usual))]
         nodes[0].wait_ready(WAIT_S)
         invite = nodes[0].ask("invite")["invite"]
         began_s = time.monotonic()

@@ -69,9 +69,9 @@ def join(
     *,
     flags: Sequence[str] = USUAL,
 ) -> LocalNode:
-    """Start a daemon that bootstraps from `member`."""
-    address = member.ask("id")["addresses"][0]
-    return LocalNode(folder, "--run", str(run), *flags, "--bootstrap", address, command=command)
+    """Start a daemon with an invite from `member`."""
+    invite = member.ask("invite")["invite"]
+    return LocalNode(folder, "--run", str(run), *flags, "--join", invite, command=command)
 
 
 def step_in(status: dict[str, Any]) -> int:

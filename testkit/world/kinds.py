@@ -225,7 +225,7 @@ class Run:
 
     async def found(self, owner: Node, flags: str = "") -> None:
         await self.write(owner)
-        self.start_node(owner, f"--run {self.file} --private {flags}")
+        self.start_node(owner, f"--run {self.file} {flags}")
 
     async def train(self, owner: Node, flags: str = "") -> None:
         """Found it with `murmura train`, which finds the edited run file and its key as its own."""

@@ -122,7 +122,7 @@ def train_on(mode, *pods):
 
 def test_a_team_goes_through_three_modes_with_an_eviction_in_each(manifests, new_pod):
     (manifests / "overlays" / "first" / "run.toml").touch()
-    owner = new_pod("first", MURMURA_PRIVATE="true")
+    owner = new_pod("first")
     state = owner.volumes["state"]
     (state / "text.txt").write_text("The apples are ripe, and the geese fly south again.\n" * 200)
     generated = owner.murmura("new", state / "text.txt")

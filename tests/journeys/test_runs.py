@@ -56,7 +56,7 @@ def train_export_and_exit(machine, text):
 def use_two_runs(machine, model):
     """The first run is used while the node is in the second."""
     listing, export, chat, resume = commands(PAGE, "Use a run by its name")
-    node = machine.start("murmura run poems.toml --private")
+    node = machine.start("murmura run poems.toml")
     node.expect("murmura export poems poems.safetensors")
     assert re.search(r"letters .* finished +6 of 6 .*\n\* poems .* running", machine.run(listing))
     assert "poems" in machine.run("murmura top")

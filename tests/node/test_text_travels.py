@@ -23,7 +23,7 @@ def test_a_joiner_trains_on_text_that_members_give_and_gives_it_itself(
     run_file = write_run(tmp_path)
 
     async def script(world: World) -> None:
-        first = await world.node("one", run=run_file, threads=1, nice=0, **{flag: True})
+        first = await world.node("one", run=run_file, threads=1, nice=0, **{"private": False, flag: True})
         await train(world, first)
         second = await world.node("two", join=invite_of(first), threads=1, nice=0)
         await second.joining.run_known.wait()
@@ -44,7 +44,7 @@ def test_text_that_nobody_meant_to_publish_stays_where_it_is(tmp_path: Path) -> 
     run_file = write_run(tmp_path)
 
     async def script(world: World) -> None:
-        first = await world.node("one", run=run_file, threads=1, nice=0)
+        first = await world.node("one", run=run_file, private=False, threads=1, nice=0)
         service = await train(world, first)
         await until(service, lambda status: status["step"])
         second = await world.node("two", join=invite_of(first), threads=1, nice=0)

@@ -112,7 +112,7 @@ def test_a_running_pipeline_resumes_from_its_last_step(start):
 
 @pytest.mark.slow
 def test_a_paused_owner_serves_the_data_of_its_amendment(start, tmp_path):
-    owner, member = start("collective", owner_flags=["--private"])
+    owner, member = start("collective")
     owner.ask("pause")
     until(owner, lambda status: status["life"]["state"] == "paused")
     (text := tmp_path / "more.txt").write_text("".join(f"{n} red jars\n" for n in range(400)))
@@ -148,7 +148,7 @@ def test_a_member_of_an_earlier_release_follows_an_extension(start, released, mo
 
 
 def test_bans_handover_and_data_that_is_not_shared(start, tmp_path):
-    owner, member = nodes = start("collective")
+    owner, member = nodes = start("collective", owner_flags=["--public"])
     peer = member.ask("id")["peer_id"]
     amend(owner, "--ban", peer)
     until(member, lambda status: "excluded" in str(status["unhealthy_reasons"]))

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from murmura.node.machine.host.identity import Identity
+from testkit.node.processes import murmura
 from testkit.processes.links import Links, open_links
 from testkit.processes.swarm import ProcessSwarm, pipeline, process_swarm
 
@@ -23,7 +24,8 @@ def links() -> Iterator[Links]:
 
 def start_all(swarm: ProcessSwarm, links: Links) -> None:
     """Start all nodes at once with one and the same command line but for their own addresses."""
-    flags = ["--run", str(swarm.run_file)]
+    invite = murmura("invite", "--new", str(swarm.run_file), home=swarm.folder).stdout.strip()
+    flags = ["--run", str(swarm.run_file), "--join", invite]
     for name in NAMES:
         folder = swarm.folder / name
         folder.mkdir(mode=0o700, exist_ok=True)

@@ -29,7 +29,7 @@ def test_a_model_folder_is_tuned_with_a_friend_who_has_nothing(
 
     usual = ("--threads", "1", "--notices", "off")
     with daemons() as started:
-        first = ForkedDaemon(tmp_path / "a", "--run", str(run_file), "--share-text", *usual)
+        first = ForkedDaemon(tmp_path / "a", "--run", str(run_file), *usual)
         started.append(first)
         first.wait_ready()
         invite = first.out.read_text().split()[-1]

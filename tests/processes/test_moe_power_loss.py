@@ -59,7 +59,7 @@ def write_run(swarm: ProcessSwarm, *, steps: int, start: str = "") -> None:
 
 
 def start(swarm: ProcessSwarm, links: Links, *names: str) -> None:
-    flags = ["--run", str(swarm.run_file), "--checkpoint-every-s", "0.5"]
+    flags = ["--run", str(swarm.run_file), "--public", "--checkpoint-every-s", "0.5"]
     for name in NAMES:
         folder = swarm.folder / name
         folder.mkdir(mode=0o700, exist_ok=True)

@@ -29,7 +29,7 @@ def links() -> Iterator[Links]:
 
 def start(swarm: ProcessSwarm, links: Links, name: str, *extra: str) -> None:
     """Start a node with the command line that all have, fixed addresses of all of them in it."""
-    flags = ["--run", str(swarm.run_file), "--checkpoint-every-steps", "8", *extra]
+    flags = ["--run", str(swarm.run_file), "--public", "--checkpoint-every-steps", "8", *extra]
     for other in NAMES:
         folder = swarm.folder / other
         folder.mkdir(mode=0o700, exist_ok=True)

@@ -28,7 +28,7 @@ def links() -> Iterator[Links]:
 
 def start(swarm: ProcessSwarm, links: Links, *names: str) -> None:
     """Start nodes with the same command line as before, fixed addresses of all of them in it."""
-    flags = ["--run", str(swarm.run_file), "--checkpoint-every-steps", "8"]
+    flags = ["--run", str(swarm.run_file), "--public", "--checkpoint-every-steps", "8"]
     for name in NAMES:
         folder = swarm.folder / name
         folder.mkdir(mode=0o700, exist_ok=True)

@@ -24,7 +24,7 @@ def links() -> Iterator[Links]:
 
 def start(swarm: ProcessSwarm, links: Links, name: str) -> None:
     """Start a node with the command line that it always has. No checkpoint is due in its time: only the last is written."""
-    flags = ["--run", str(swarm.run_file), "--drain-s", "12"]
+    flags = ["--run", str(swarm.run_file), "--public", "--drain-s", "12"]
     for other in NAMES:
         folder = swarm.folder / other
         folder.mkdir(mode=0o700, exist_ok=True)

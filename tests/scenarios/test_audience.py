@@ -34,7 +34,7 @@ async def lend_to_a_stranger(world, text):
         await node.stop()
     Path("other.toml").write_text(text)
     stranger = world.node("c")
-    stranger.start("--run other.toml --private")
+    stranger.start("--run other.toml")
     world.node("b").start(f"--join {await stranger.invite()}")
     await trio.sleep(30)
     return stranger

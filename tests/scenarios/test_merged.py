@@ -32,7 +32,7 @@ def test_every_export_is_whole_unless_adapters_are_requested(group, monkeypatch)
         options = f"--lora 2 --teach skill --epochs 1 --lr 0.01 {group}"
         text = await owner.output(f"new {data} --model {base} {options}")
         Path("run.toml").write_text(text.replace("\ntied =", "\nmerged = true\ntied ="))
-        owner.start("run.toml --private --export owned")
+        owner.start("run.toml --export owned")
         guest.start(f"--join {await owner.invite()} --export joined")
         await world.until(lambda: all(Path(n, "README.md").exists() for n in ("owned", "joined")))
         await owner.output("export adapters --no-merged")

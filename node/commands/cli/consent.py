@@ -92,7 +92,7 @@ def confirm_data(
         raise ConfigError(
             what,
             f"{choice.reason}. Add --yes to confirm this, or start a new run:"
-            f" {_new_run_command(effective, ['--private'])}",
+            f" {_new_run_command(effective)}",
         )
 
 
@@ -105,7 +105,7 @@ def _confirm_added_files(effective: EffectiveSettings, choice: Choice) -> None:
 
 
 def _ask(effective: EffectiveSettings, choice: Choice, what: str) -> None:
-    new_run = complete_hints(_new_run_command(effective, ["--private"]))
+    new_run = complete_hints(_new_run_command(effective))
     click.echo(
         f"{what}, because {choice.reason}.\n"
         "Its members may recover your data from what this node trains.\n"
@@ -132,7 +132,7 @@ def _place(effective: EffectiveSettings) -> str:
     return str(Path(effective.config.data).expanduser().absolute())
 
 
-def _new_run_command(effective: EffectiveSettings, options: Sequence[str]) -> str:
+def _new_run_command(effective: EffectiveSettings, options: Sequence[str] = ()) -> str:
     words = ["murmura run", shlex.quote(shown(effective.config.data or "PATH")), *options]
     words += [f'--{key} ""' for key in ("join", "run") if effective.setting(key).is_configured]
     return f"`{' '.join(words)}`"

@@ -27,7 +27,7 @@ _SETTINGS = {
         "join": ("INVITE", "Join a run with an invite from `murmura invite`."),
         "run": ("FILE", "Start or join the run of this run file, or resume a run by name."),
         "follow": ("", "Also take part in the later runs of this run's owner."),
-        "private": ("", "When starting a run, require an invite to join it."),
+        "private": ("", "Whether joining a new run requires its invite. [default: private]"),
         "name": ("NAME", "Name shown to peers instead of this node's ID, e.g. attic."),
         "device": (
             "DEVICE",
@@ -157,9 +157,8 @@ def _flags(
             if key in without:
                 continue
             kind = kind_of(key)
-            name = flag_name(key)
             function = click.option(
-                f"{name}/--no-{name[2:]}" if kind is bool else name,
+                *_declarations(key),
                 key,
                 cls=GroupedOption,
                 heading=heading,
@@ -171,6 +170,13 @@ def _flags(
                 help=text + (" Repeatable." if kind is tuple else "") + _default_note(key),
             )(function)
     return function
+
+
+def _declarations(key: str) -> tuple[str, ...]:
+    name = flag_name(key)
+    if key == "private":
+        return "--private/--public", " /--no-private"
+    return (f"{name}/--no-{name[2:]}" if kind_of(key) is bool else name,)
 
 
 def _default_note(key: str) -> str:

@@ -36,6 +36,7 @@ from murmura.node.commands.script.optimizer import (
 from murmura.node.commands.script.ranks import shared_group
 from murmura.node.errors import ConfigError, NodeError, UnavailableError
 from murmura.protocols.ids import RunID
+from murmura.protocols.invite import invite_from_text
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.security import SecuritySpec
 from murmura.protocols.step_sizes import StepSize
@@ -69,6 +70,7 @@ def attach(
     owner_key: str = "",
     batch_size: int | None = None,
     offload: bool | None = None,
+    private: bool | None = None,
 ) -> Attachment:
     """Attach an optimizer to a run until `leave()` is called or the program exits.
 
@@ -107,6 +109,7 @@ def attach(
         updates by samples, and otherwise by ranks.
       offload: Whether the host's copies of the trained parameters, 12 bytes each, are kept in files
         in `state_dir` or the temporary directory. By default, if they exceed half of the free memory.
+      private: `False` lets anyone who finds a new run join it. See `murmura.join`.
 
     Returns:
       An `Attachment` for monitoring and leaving the run.
@@ -140,7 +143,7 @@ def attach(
             invite = swarm_or_invite or ""
             run = None if invite else attached_run(name, trained.spec, new_strategy, steps=steps)
             run = run and replace(run, security=SecuritySpec(owner_key=owner_key))
-            swarm = _opened(invite, run, listen, state_dir)
+            swarm = _opened(invite, run, listen, state_dir, private=private)
             cleanup.callback(swarm.leave)
         is_offloaded = trained.exceeds_memory() if offload is None else offload
         learner = trained.learner_in(_run_of(swarm), swarm.folder if is_offloaded else None)
@@ -159,8 +162,7 @@ def attach(
         swarm, learner, monitor = ranks.on_first("attach", lambda: prepare(cleanup)) or [None] * 3
         place = _leave_former(swarm, ranks)
         if swarm and not swarm_or_invite:  # before anything waits for peers
-            sys.stdout.write(f"other peers can join with the invite {swarm.invite}\n")
-            sys.stdout.flush()
+            _print_invite(swarm.invite)
         attached = Attachment(
             swarm, optimizer, learner, monitor, asked=swarm_or_invite, ranks=ranks
         )
@@ -170,14 +172,25 @@ def attach(
 
 
 def _opened(
-    invite: str, run: RunSpec | None, listen: Sequence[str], state_dir: str | Path | None
+    invite: str,
+    run: RunSpec | None,
+    listen: Sequence[str],
+    state_dir: str | Path | None,
+    *,
+    private: bool | None,
 ) -> Swarm:
     """Open the swarm for an existing or a new run."""
     former = None if run is None else _of_thread.get((threading.get_ident(), run.run_id))
     if former is not None and former.has_company:  # a rerun cell continues with them
         run = None
         invite = former.invite
-    return join(invite, run=run, listen=listen, state_dir=state_dir).open()
+    return join(invite, run=run, listen=listen, state_dir=state_dir, private=private).open()
+
+
+def _print_invite(invite: str) -> None:
+    audience = "private" if invite_from_text(invite).run_key else "public"
+    sys.stdout.write(f"the run is {audience}; other peers can join with the invite {invite}\n")
+    sys.stdout.flush()
 
 
 def _run_of(swarm: Swarm) -> RunSpec:

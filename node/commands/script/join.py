@@ -267,7 +267,7 @@ def join(
     run: RunSpec | None = None,
     state_dir: str | Path | None = None,
     listen: Sequence[str] = ("/ip4/0.0.0.0/tcp/0",),
-    private: bool = False,
+    private: bool | None = None,
 ) -> Swarm:
     """Join or start a run from a script, without a daemon.
 
@@ -281,7 +281,8 @@ def join(
         the same peer. If `None`, the identity is temporary.
       listen: Multiaddresses to listen on, as for `murmura run`. Use `/ip4/127.0.0.1/tcp/0` to
         accept local connections only.
-      private: Whether a new run admits only peers that have the invite.
+      private: `False` lets anyone who finds a new run join it. By default, a new run admits only
+        peers that have its invite, and one that is stored in `state_dir` keeps its audience.
 
     Returns:
       A `Swarm` to use as a context manager.
@@ -296,9 +297,10 @@ def join(
             "runtime_dir": str(runtime),
             "listen": list(listen),
             "join": invite,
-            "private": private,
             "nice": 0,
         }
+        if private is not None:
+            flags["private"] = private
         if run_file is not None:
             flags["run"] = str(Path(run_file).expanduser().absolute())
         # An empty environment: a script is what its arguments say, whatever the daemon's settings are.

@@ -327,11 +327,14 @@ def _say_ready(participation: Participation, supervisor: Supervisor, *, aloud: b
     machine = participation.machine
     machine.lifecycle.started()
     begins = participation.membership.first or bool(machine.config.run)
-    if aloud and begins and not participation.membership.run_key:
+    if aloud and begins and participation.membership.run_key:
+        # stdout may be a log, so only `murmura invite` prints a secret invite.
+        hint = complete_hints("`murmura invite` prints its invite")
+        log.info("the run is private; %s", hint, extra=logs.NO_DISPLAY)  # see `terminal.show`
+    elif aloud and begins:
         invite = participation.membership.invite(machine.host.addresses())
         command = participation.join_command()
-        # The invite is this command's only result, so it goes to stdout. A private run's invite is secret
-        # and stdout may be a log, so only `murmura invite` prints that one.
+        # The invite is this command's only result, so it goes to stdout.
         with suppress(OSError):  # the terminal may be closed: a pause starts this program again
             sys.stdout.write(f"{command.text(invite.to_text())}\n")
             sys.stdout.flush()

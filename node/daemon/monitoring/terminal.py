@@ -119,8 +119,8 @@ def end_lines(
 
 def first_lines(join: JoinCommand) -> Iterator[str]:
     """Yield the hints shown at startup."""
+    yield f"other peers join with `{join.text()}`, and `murmura invite` prints the invite"
     if join.note:
-        yield f"other peers join with `{join.text()}`, and `murmura invite` prints the invite"
         yield join.note
     yield "Ctrl-C saves a checkpoint and exits, and `murmura run` resumes; `murmura status --watch` shows more"
 

@@ -75,8 +75,8 @@ class NodeConfig:
     """Also take part in the later runs that this run's owner queues."""
     new_swarm: bool = False
     """Start alone even though `bootstrap` or remembered peers exist."""
-    private: bool = False
-    """When starting a run: admit only peers whose invite has its key."""
+    private: bool | None = None
+    """Admit only peers whose invite has the run's key. Unset: a new run does, and a stored one is unchanged."""
     name: MachineName = ""
     """Shown in place of the peer ID, to anyone who knows the run."""
     data: Annotated[str, Size(0, 4096)] = ""

@@ -16,7 +16,7 @@ _QUOTED: Final = re.compile(
     r"(?P<member>(?:that|another) member [\w ]{,16})?`(?P<command>murmura [^`\n]+)`(?P<one> on one\b)?"
 )
 _NEEDS_NO_NODE: Final = re.compile(
-    r"murmura (config data|demo|generate|help|new|plan|run --help|service(?! install)|version)\b"
+    r"murmura (config data|demo|generate|help|invite --new|new|plan|run --help|service(?! install)|version)\b"
 )
 _FOR_OTHER_MACHINES: Final = re.compile(
     r'murmura (run .*--join [^"]|admit \S|amend --allow |owner --backup|relay\b)'

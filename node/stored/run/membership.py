@@ -19,7 +19,7 @@ import msgpack
 from murmura.node.errors import ConfigError, NodeError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.files import write_atomically
-from murmura.node.machine.host.paths import Paths, make_private_dir
+from murmura.node.machine.host.paths import KEPT_RUN, Paths, make_private_dir
 from murmura.node.modes import info_of
 from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.run.relay_pass import resolve_pass
@@ -193,7 +193,7 @@ def resolve(
     """Resolve the run from the settings and the stored state. Raises ConfigError.
 
     Args:
-      me: None if no node is going to be started.
+      me: None if no node is going to be started. Nothing is stored then.
       run: replaces the setting `run`, for callers without a file.
     """
     invite = read_invite(config)
@@ -215,11 +215,11 @@ def resolve(
     run_id = spec.run_id if spec is not None else invite.run if invite is not None else None
     assert run_id is not None
     folder = paths.run_dir(run_id)
-    make_private_dir(folder)
-    if spec is None:
-        spec = stored_spec(folder, run_id)
-    else:
-        write_atomically(folder / "run.msgpack", spec.canonical_bytes())
+    if me is not None:
+        _check_shared_key(config, folder)
+        make_private_dir(folder)
+    is_given = spec is not None
+    spec = spec or stored_spec(folder, run_id)
     addresses = (*(invite.addresses if invite else ()), *config.bootstrap)
     remembered = [] if config.new_swarm else kept_addresses(folder)
     others = not config.new_swarm and last_members(spec, folder) - {me}
@@ -229,18 +229,23 @@ def resolve(
             "this invite names no address",
             "ask for a fresh one, made while that node has a network, or name a peer with `murmura run --bootstrap MULTIADDR`",
         )
-    if spec is not None:
-        spec = with_model_folder(spec, config.model, folder)
     named = config.bootstrap if config.run and not config.new_swarm else ()
     if invite is not None and spec is not None and not (config.run or run):
         _check_audience(folder, invite)
     run_key = _key(folder, invite, private=config.private)
+    relay = None
+    if me is not None:
+        if run_key:  # first, since a stored run without a key is public
+            write_atomically(folder / "key", run_key)
+        if spec is not None and is_given:
+            write_atomically(folder / KEPT_RUN, spec.canonical_bytes())
+        relay = resolve_pass(folder, invite, config.relay_token, room_of(run_id, run_key))
     return Membership(
         run_id=run_id,
         folder=folder,
-        spec=spec,
+        spec=spec and with_model_folder(spec, config.model, folder),
         run_key=run_key,
-        relay=resolve_pass(folder, invite, config.relay_token, room_of(run_id, run_key)),
+        relay=relay,
         addresses=() if config.new_swarm else addresses,
         first=config.new_swarm or not has_contacts,
         named=frozenset(map(check_address, named)),
@@ -271,23 +276,37 @@ def _check_audience(folder: Path, invite: Invite) -> None:
         )
 
 
-def _key(folder: Path, invite: Invite | None, *, private: bool) -> bytes | None:
-    """Return the invite's key, else the stored one, else a new one if the run is to be private."""
+def _check_shared_key(config: NodeConfig, folder: Path) -> None:
+    """Nodes that each created a key of their own would refuse each other."""
+    expects_peers = config.bootstrap and not (config.join or config.new_swarm)
+    has_audience = config.private is not None or (folder / "key").exists() or _has_started(folder)
+    if expects_peers and not has_audience:
+        raise ConfigError(
+            "a new run is private, so nodes that meet through `bootstrap` need the same invite",
+            "start each with `murmura run FILE --join INVITE`; `murmura invite --new FILE` creates"
+            " one if no member is running. `murmura run FILE --public` lets anyone join instead",
+        )
+
+
+def _has_started(folder: Path) -> bool:
+    """The run file alone may be left from `murmura bench`, which chooses no audience."""
+    return (folder / KEPT_RUN).exists() and any(path.name != KEPT_RUN for path in folder.iterdir())
+
+
+def _key(folder: Path, invite: Invite | None, *, private: bool | None) -> bytes | None:
+    """Return the invite's key, else the stored one, else a new one unless the run is public."""
     path = folder / "key"
     if invite is not None:
-        if invite.run_key:
-            write_atomically(path, invite.run_key)
         return invite.run_key or None
     if path.exists():
         key = path.read_bytes()
         if len(key) != RUN_KEY_BYTES:
             raise ConfigError(f"{path} is not a run key", "remove it and join with a fresh invite")
+        if private is False:
+            log.warning("this run stays private; to make it public, delete %s and restart", path)
         return key
-    if not private:
-        return None
-    key = secrets.token_bytes(RUN_KEY_BYTES)
-    write_atomically(path, key)
-    return key
+    is_public_run = _has_started(folder) if private is None else not private
+    return None if is_public_run else secrets.token_bytes(RUN_KEY_BYTES)
 
 
 def kept_addresses(folder: Path) -> list[str]:

@@ -67,7 +67,8 @@ def with_team_run(effective: EffectiveSettings, *, is_restart: bool) -> Effectiv
         values |= {"run": str(teams.run_file(later.run)), "join": "", "bootstrap": ()}
     else:
         values |= {"run": "", "join": (is_named and effective.config.join) or later.invite}
-    return effective.with_values(TEAM, private=False, **values)
+    is_private = bool(invite_from_text(later.invite).run_key)
+    return effective.with_values(TEAM, private=is_private, **values)
 
 
 def is_team_run(effective: EffectiveSettings) -> bool:

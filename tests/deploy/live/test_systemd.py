@@ -288,7 +288,7 @@ def test_an_installed_service_uses_the_relay_unit(machine):
         "install -D -m 644 -t .config/systemd/user/murmura.service.d /srv/guest/emulator.conf"
     )
     install = "murmura service install --no-host --no-train --notices off"
-    as_member(f"cp /srv/run.toml .; {install} --run run.toml --private --relay-token {token}")
+    as_member(f"cp /srv/run.toml .; {install} --run run.toml --relay-token {token}")
     invite = as_member("murmura invite").strip()
     said = as_member(f"echo {invite} | {install} --join - --upload-mbit-s 5")
     assert "starts with the machine" in said

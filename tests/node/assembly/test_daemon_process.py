@@ -42,7 +42,7 @@ def test_two_commands_make_a_swarm_and_sigterm_ends_it_in_good_order(
     """The life of a volunteer: start, hand on the invite, join, ask, leave."""
     first = start(started, tmp_path, "first")
     first.wait_ready()
-    assert first.out.read_text().startswith("murmura run --join murmura1")
+    assert "murmura1" not in first.out.read_text() + first.log.read_text()
     invite = first.command("invite").stdout.strip()
     joiner = start(started, tmp_path, "joiner", "--join", invite)
     joiner.wait_ready()
@@ -52,10 +52,10 @@ def test_two_commands_make_a_swarm_and_sigterm_ends_it_in_good_order(
     assert [peer["peer_id"] for peer in joiner.json("peers")["peers"]] == [
         first.json("id")["peer_id"]
     ]
-    stranger = murmura(
-        "status", "--peer", first.json("id")["addresses"][0], "--json", home=tmp_path
-    )
-    assert json.loads(stranger.stdout)["run"] == status["run"]["run_id"]
+    ask = ("status", "--peer", first.json("id")["addresses"][0], "--json")
+    assert json.loads(murmura(*ask, home=tmp_path).stdout)["run"] is None
+    invited = murmura(*ask, "--join", invite, home=tmp_path)
+    assert json.loads(invited.stdout)["run"] == status["run"]["run_id"]
     socket_mode = (joiner.paths.socket).stat().st_mode
     assert stat.S_IMODE(socket_mode) == 0o600
 
@@ -153,7 +153,7 @@ def test_an_unreachable_bootstrap_does_not_keep_a_node_from_being_ready(
     peer = "12D3KooWBXu3uGPMkjjxViK6autSnFH5QaKJgTwW8CaSxYSD6yYL"
     address = f"/ip4/127.0.0.1/tcp/9/p2p/{peer}"
     run_file = str(write_run_file(tmp_path))
-    daemon = start(started, tmp_path, "node", "--run", run_file, "--bootstrap", address)
+    daemon = start(started, tmp_path, "node", "--run", run_file, "--public", "--bootstrap", address)
     daemon.wait_ready()
     status = daemon.wait_until(lambda s: s["services"]["joining"]["dialled"])
     (dialled,) = status["services"]["joining"]["dialled"]

@@ -77,7 +77,8 @@ def test_the_flags_go_to_exactly_the_commands_that_take_them(typed):
 
 def test_a_terminal_shows_complete_hints(typed, capsys):
     typed("run text --state-dir a --join ''")
-    _say(*first_lines(JoinCommand()))
+    for line in first_lines(JoinCommand()):
+        _say(line)
     assert '`murmura run --state-dir a --join ""` resumes' in capsys.readouterr().out
     summary = end_lines(Progress(steps=1), "text", 1.0, None)
     assert "murmura export text.safetensors --state-dir a, then" in summary

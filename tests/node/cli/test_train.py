@@ -70,7 +70,7 @@ def test_train_passes_each_option_to_the_run_or_the_node(start, monkeypatch, cap
     first = start(*words, "--learning-rate", "0.004", "--threads", "1")
     run, config = first.run, first.config
     assert (run.name, run.optimizer.lr, run.data.column) == ("mine", 0.004, "body")
-    assert (config.name, config.threads, config.private, config.page) == ("attic", 1, True, True)
+    assert (config.name, config.threads, config.page) == ("attic", 1, True)
     assert (config.join, config.follow) == ("", False)
     assert (first.job.export.name, first.job.exits) == ("mine-2.safetensors", True)
     lines = capsys.readouterr().out.splitlines()

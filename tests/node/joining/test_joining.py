@@ -118,7 +118,7 @@ def test_a_volunteer_with_an_invite_fetches_the_run_and_joins(tmp_path: Path) ->
 
 def test_an_unreachable_bootstrap_is_a_state_with_a_reason_not_an_end(tmp_path: Path) -> None:
     async def scene(world: World) -> None:
-        node = await world.node(run=world.run_file(), bootstrap=[STRANGER])
+        node = await world.node(run=world.run_file(), private=False, bootstrap=[STRANGER])
         await trio.sleep(20)
         assert state(node) is LifecycleState.JOINING
         assert not node.joining.dialled[STRANGER].ok
@@ -257,9 +257,11 @@ def test_a_first_node_that_dialled_nobody_comes_back_through_those_who_came_to_i
 def named_nodes(tmp_path: Path, count: int) -> tuple[list[str], list[str]]:
     """Return names and addresses of nodes that have not been started; the first may begin the run."""
     (tmp_path / "run.toml").write_text(RUN_TOML)
-    startups = {
-        f"n{k}": make_startup(tmp_path / f"n{k}", run=str(tmp_path / "run.toml"))
-        for k in range(count)
+    flags = {"run": str(tmp_path / "run.toml")}
+    startups = {"n0": make_startup(tmp_path / "n0", **flags)}
+    invite = startups["n0"].membership.invite([STRANGER]).to_text()
+    startups |= {
+        f"n{k}": make_startup(tmp_path / f"n{k}", join=invite, **flags) for k in range(1, count)
     }
     names = sorted(startups, key=lambda name: startups[name].identity.peer_id)
     return names, [f"/memory/1/p2p/{startups[name].identity.peer_id}" for name in names]
@@ -338,10 +340,10 @@ def test_a_first_node_that_left_others_behind_does_not_begin_the_run_again_by_it
 
 def test_a_private_run_is_closed_to_those_without_its_key(tmp_path: Path) -> None:
     async def scene(world: World) -> None:
-        first = await world.node(run=world.run_file(), private=True)
+        first = await world.node(run=world.run_file())
         invited = await world.node(join=invite_of(first))
         guessing = await world.node(
-            run=world.run_file(), bootstrap=list(first.machine.host.addresses())
+            run=world.run_file(), private=False, bootstrap=list(first.machine.host.addresses())
         )
         await trio.sleep(60)
         assert state(invited) is LifecycleState.SYNCING
@@ -356,7 +358,9 @@ def test_a_node_of_another_run_is_not_joined(tmp_path: Path) -> None:
     async def scene(world: World) -> None:
         first = await world.node(run=world.run_file())
         other_run = world.run_file("seed = 5\n" + RUN_TOML)
-        other = await world.node(run=other_run, bootstrap=list(first.machine.host.addresses()))
+        other = await world.node(
+            run=other_run, private=False, bootstrap=list(first.machine.host.addresses())
+        )
         await trio.sleep(10)
         assert state(other) is LifecycleState.JOINING
         (dialled,) = other.joining.dialled.values()
@@ -367,7 +371,7 @@ def test_a_node_of_another_run_is_not_joined(tmp_path: Path) -> None:
 
 def test_a_stranger_sees_the_public_status_and_nothing_private(tmp_path: Path) -> None:
     async def scene(world: World) -> None:
-        node = await world.node(run=world.run_file())
+        node = await world.node(run=world.run_file(), private=False)
         visitor = Caller(world.network.join(SeededSigner(50).peer_id), hello=Hello(role="visitor"))
         answer = await visitor.call(node.peer_id, STATUS_SERVICE, {}, deadline_s=5)
         status = public_status_untrusted(answer.message)

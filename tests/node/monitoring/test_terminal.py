@@ -50,7 +50,7 @@ def test_the_start_says_how_others_join() -> None:
     how, note, _ = first_lines(JoinCommand("letters", "each member needs a copy"))
     assert "`murmura run letters --join INVITE`" in how
     assert note == "each member needs a copy"
-    assert len(list(first_lines(JoinCommand()))) == 1
+    assert "`murmura invite`" in next(first_lines(JoinCommand()))
 
 
 def test_the_end_of_a_run_on_conversations_has_the_score_and_suggests_chat() -> None:

@@ -22,7 +22,7 @@ EXAMPLES = ExamplesSpec(kind="examples", sha256="0" * 64)
 
 
 def command_for(folder: Path, place: str = "letters", data=None, **flags) -> JoinCommand:
-    startup = make_startup(folder / "state", run=write_run(folder), **flags)
+    startup = make_startup(folder / "state", run=write_run(folder), **{"private": False} | flags)
     membership = startup.membership
     membership.spec = dataclasses.replace(membership.spec, data=data or membership.spec.data)
     return join_command(membership, startup.effective.config, place)
@@ -36,7 +36,7 @@ def test_the_printed_command_trains_and_each_stop_names_its_checkpoint(
     run_file = write_run(tmp_path)
 
     async def script(world: World) -> None:
-        first = await world.node("one", run=run_file, threads=1, nice=0)
+        first = await world.node("one", run=run_file, private=False, threads=1, nice=0)
         first.transfers.data_place = str(tmp_path / "letters")
         daemon._say_ready(first, Supervisor({}), aloud=True)
         words = shlex.split(capsys.readouterr().out)

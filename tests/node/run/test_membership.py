@@ -8,8 +8,16 @@ from typing import Any
 
 import pytest
 
+from murmura.node.commands.cli.entry import run as cli
 from murmura.node.errors import ConfigError, PermissionRefusedError
-from murmura.node.stored.run.membership import REMEMBERED_MAX, Membership, way_to, with_members
+from murmura.node.machine.host.config import load
+from murmura.node.stored.run.membership import (
+    REMEMBERED_MAX,
+    Membership,
+    resolve,
+    way_to,
+    with_members,
+)
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.invite import Invite, invite_from_text
 from testkit.fakes.signer import SeededSigner
@@ -39,7 +47,6 @@ def test_a_run_file_without_anybody_to_ask_starts_a_swarm(tmp_path: Path) -> Non
     found = membership(tmp_path, run=run_file(tmp_path))
     assert found.first
     assert found.spec is not None
-    assert found.run_key is None
 
 
 def test_remembered_peers_make_a_restart_a_return(tmp_path: Path) -> None:
@@ -67,16 +74,50 @@ def test_a_mistyped_invite_is_a_config_error(tmp_path: Path) -> None:
         membership(tmp_path, join="murmura1abcdefgh")
 
 
-def test_a_private_run_makes_a_key_once_and_its_invite_carries_it(tmp_path: Path) -> None:
+def test_a_new_run_makes_a_key_once_and_its_invite_carries_it(tmp_path: Path) -> None:
     path = run_file(tmp_path)
-    found = membership(tmp_path, run=path, private=True)
+    found = membership(tmp_path, run=path)
     key = found.run_key
     assert key is not None
-    assert membership(tmp_path, run=path).run_key == key  # kept, also without the flag
+    assert membership(tmp_path, run=path).run_key == key
+    assert membership(tmp_path, run=path, private=False).run_key == key
     assert stat.S_IMODE((found.folder / "key").stat().st_mode) == 0o600
     invite = invite_from_text(found.invite([FAR]).to_text())
     other = make_startup(tmp_path / "other", join=invite.to_text()).membership
     assert other.run_key == key
+
+
+def test_a_public_run_stays_public_until_it_is_made_private(tmp_path: Path) -> None:
+    path = run_file(tmp_path)
+    membership(tmp_path, run=path, private=False).remember(FAR)
+    assert membership(tmp_path, run=path).run_key is None
+    assert membership(tmp_path, run=path, bootstrap=[FAR]).run_key is None
+    assert membership(tmp_path, run=path, private=True).run_key
+
+
+def test_a_run_that_an_earlier_release_has_only_benchmarked_is_new(tmp_path: Path) -> None:
+    path = run_file(tmp_path)
+    folder = membership(tmp_path, run=path, private=False).folder
+    assert [file.name for file in folder.iterdir()] == ["run.msgpack"]
+    assert membership(tmp_path, run=path).run_key
+
+
+def test_a_command_that_starts_no_node_chooses_no_audience(tmp_path: Path) -> None:
+    flags = {"run": run_file(tmp_path), "state_dir": str(tmp_path / "state")}
+    effective = load(flags, environ={"HOME": str(tmp_path)})
+    assert not resolve(effective.config, effective.paths).folder.exists()
+
+
+def test_nodes_that_start_together_need_an_invite_or_a_public_run(tmp_path: Path, capsys) -> None:
+    flags = {"run": run_file(tmp_path), "bootstrap": [FAR]}
+    with pytest.raises(ConfigError, match=r"(?s)invite --new FILE.*--public"):
+        membership(tmp_path, **flags)
+    assert membership(tmp_path, private=False, **flags).run_key is None
+    assert cli(["invite", "--new", flags["run"]]) == 0
+    invite = capsys.readouterr().out.strip()
+    one, two = (make_startup(tmp_path / name, join=invite, **flags).membership for name in "ab")
+    assert one.run_key
+    assert (two.run_key, two.named) == (one.run_key, {PEER})
 
 
 def test_a_damaged_key_is_an_error_and_not_a_public_run(tmp_path: Path) -> None:

@@ -209,7 +209,7 @@ async def test_the_queue_waits_and_refuses_mistakes(world, owner, invite):
     Queue(owner.node.machine.paths).remove("second", OWNER)
     await trio.sleep(10)
     assert (owner.node.run.name, owner.team.status()["queued"]) == ("first", ["third"])
-    public = await Daemon(world, "p").start(run=str(run_file(world, "public")))
+    public = await Daemon(world, "p").start(run=str(run_file(world, "public")), private=False)
     with pytest.raises(ConfigError, match="--share-text"):
         public.queue("later")
 

@@ -1,4 +1,4 @@
-# The node that starts a public run from a run file. The others join with its invite.
+# The node that starts a private run from a run file. The others join with its invite.
 # `bases` and `patchesStrategicMerge` are deprecated, but work in old and new kustomize.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import secrets
+from pathlib import Path
 from typing import Any
 
 import click
@@ -13,14 +15,28 @@ from murmura.protocols.addresses import host_of, is_loopback, is_public
 
 
 @click.command()
+@click.option(
+    "--new",
+    "run_file",
+    metavar="FILE",
+    type=click.Path(path_type=Path),
+    help="Create an invite to this run file, for nodes that start together.",
+)
 @json_option
 @node_options
-def command(*, as_json: bool, node: ChosenNode) -> None:
+def command(*, run_file: Path | None = None, as_json: bool, node: ChosenNode) -> None:
     """Print an invite to this node's run.
 
     Anyone who has it can join with `murmura join INVITE`. If the run does not share its
     data, they also pass their own copy; the complete command is printed on stderr.
     """
+    if run_file is not None:
+        invite = _new_invite(run_file)
+        if as_json:
+            print_json({"invite": invite, "secret": True, "addresses": []})
+        else:
+            click.echo(invite)
+        return
     with node.connect() as client:
         answer = client.call("invite")
     if as_json:
@@ -56,6 +72,15 @@ def command(*, as_json: bool, node: ChosenNode) -> None:
             f" For machines elsewhere, {_next_step(answer)}.",
             err=True,
         )
+
+
+def _new_invite(run_file: Path) -> str:
+    """Return an invite with a new key and no address. Raises ConfigError."""
+    from murmura.node.stored.run_file.reading import read_run_file
+    from murmura.protocols.invite import RUN_KEY_BYTES, Invite
+
+    run = read_run_file(run_file.expanduser())
+    return Invite(run=run.run_id, run_key=secrets.token_bytes(RUN_KEY_BYTES)).to_text()
 
 
 def _next_step(answer: dict[str, Any]) -> str:

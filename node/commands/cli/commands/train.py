@@ -149,8 +149,6 @@ def command(
         effective = _on_version(effective, typed, decision)
     effective, run = selected_run(effective, is_restart=is_restart)
     assert run is not None
-    if not effective.paths.kept_run(run.run_id).exists():
-        effective = defaulting(effective, private=True)
     is_decided = decision is not None and decision.version.run == run.run_id
     others = decision.others if decision and is_decided else other_versions(effective.paths, run)
     output = output or str(default_destination(run, [version.run for version in others]))
@@ -186,7 +184,7 @@ def command(
 def _only_place(places: tuple[str, ...]) -> str:
     place, *further = places
     if Path(place).suffix.lower() == ".toml":
-        raise click.UsageError("that is a run file: use `murmura run FILE --private --export PATH`")
+        raise click.UsageError("that is a run file: use `murmura run FILE --export PATH`")
     if further:
         raise click.UsageError(
             "pass one DATA, which may be a directory or a quoted glob, and the model with --model"
