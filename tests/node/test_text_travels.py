@@ -23,7 +23,9 @@ def test_a_joiner_trains_on_text_that_members_give_and_gives_it_itself(
     run_file = write_run(tmp_path)
 
     async def script(world: World) -> None:
-        first = await world.node("one", run=run_file, threads=1, nice=0, **{"private": False, flag: True})
+        first = await world.node(
+            "one", run=run_file, threads=1, nice=0, **{"private": False, flag: True}
+        )
         await train(world, first)
         second = await world.node("two", join=invite_of(first), threads=1, nice=0)
         await second.joining.run_known.wait()

@@ -7,11 +7,14 @@ import os
 import sys
 from typing import Final
 
+from murmura.node.machine.host.command_line import erase_secrets
+
 _DAEMON: Final = "murmura.node.daemon.assembly.daemon"
 
 
 def main() -> None:
     """Entry point of `murmura`. Never returns: exits with a code of node.exit_codes."""
+    erase_secrets()
     from murmura.node.commands.cli.entry import run
 
     code = run(sys.argv[1:])

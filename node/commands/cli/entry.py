@@ -16,6 +16,7 @@ import click
 
 from murmura.node import exit_codes
 from murmura.node.errors import ControlError, NodeError, file_error
+from murmura.node.machine.host.command_line import revealed
 from murmura.node.machine.host.hints import complete_hints
 from murmura.protocols.shown import shown_lines
 
@@ -174,6 +175,7 @@ def murmura() -> None:
 
 def run(arguments: Sequence[str], launcher: object = None) -> int:
     """Run one command line and return its exit code. For `launcher`, see `commands.run.Launcher`."""
+    arguments = revealed(arguments, os.environ)
     return contextvars.copy_context().run(_run, arguments, launcher)  # commands set variables
 
 

@@ -33,6 +33,7 @@ from murmura.node.daemon.training.context import context_of
 from murmura.node.daemon.training.service import TrainingService
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.clock import unix_s
+from murmura.node.machine.host.command_line import erase_secrets
 from murmura.node.machine.host.config import load
 from murmura.node.machine.host.paths import SOCKET_NAME_BYTES_MAX, temporary_root
 from murmura.node.services import Service
@@ -271,7 +272,8 @@ def join(
 ) -> Swarm:
     """Join or start a run from a script, without a daemon.
 
-    One of `invite`, `run_file` and `run` is required.
+    One of `invite`, `run_file` and `run` is required. An invite among the script's arguments is
+    erased from the process list; `sys.argv` keeps it.
 
     Args:
       invite: Invite of an existing run.
@@ -290,6 +292,8 @@ def join(
     Raises:
       NodeError: On entering the swarm, if the invite or the run file is invalid.
     """
+
+    erase_secrets()
 
     def startup(folder: Path, runtime: Path) -> Any:
         flags: dict[str, Any] = {

@@ -43,6 +43,7 @@ from murmura.node.errors import what_a_person_can_fix as what_a_person_can_fix
 from murmura.node.machine.control.server import ControlServer, Handler, listen
 from murmura.node.machine.host import logs
 from murmura.node.machine.host.changing import outranked_flags, record_start
+from murmura.node.machine.host.command_line import concealed
 from murmura.node.machine.host.config import EffectiveSettings, NodeConfig, flag_name
 from murmura.node.machine.host.hints import complete_hints
 from murmura.node.machine.host.identity import Identity
@@ -186,7 +187,9 @@ def _start_again() -> NoReturn:
     """Re-execute the original command line."""
     logs.flush_all()
     end_tethered()
-    os.execv(sys.executable, restart_arguments(sys.orig_argv))
+    arguments, secrets = concealed(restart_arguments(sys.orig_argv))
+    os.environ.update(secrets)
+    os.execv(sys.executable, arguments)
 
 
 async def serve(

@@ -27,7 +27,7 @@ from murmura.protocols.shown import shown
     "--api-key-file",
     type=click.File(errors="replace"),
     metavar="FILE",
-    help="Read the key from a file, which keeps it out of the process list.",
+    help="Read the key from a file, which keeps it out of the shell's history.",
 )
 @click.option(
     "--parallel",
