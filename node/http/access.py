@@ -6,6 +6,7 @@ Rules:
   configured name. Cross-site browser requests are refused.
 - Beyond loopback, paths that show peers and addresses need the token. `/metrics` has only numeric
   values and does not; as with any exporter, a NetworkPolicy or firewall decides who may scrape.
+- On loopback, those paths are served without the token too, but redacted.
 """
 
 from __future__ import annotations
@@ -48,13 +49,15 @@ class Access:
 
     Args:
       names: the allowed host names, besides localhost and IP addresses.
-      token: the required token; empty if only this machine can connect.
+      token: the required token; empty if there is none.
+      admits_all: a request without the token is served, but not trusted.
       public: the paths that need no token.
       token_hint: where to find the token.
     """
 
     names: frozenset[str] = frozenset()
     token: str = field(default="", repr=False)
+    admits_all: bool = False
     public: frozenset[str] = frozenset({METRICS})
     token_hint: str = "it is in the file `http-token`"
 
@@ -72,9 +75,13 @@ class Access:
         # A link to the page may be followed from anywhere; what another page loads on its own may not.
         if asked.fetch_site in ("cross-site", "same-site") and asked.fetch_mode != "navigate":
             return Refusal(403, "cross-origin request refused")
-        if self.token and asked.path not in self.public and not self.accepts(asked.tokens):
+        if not (self.admits_all or asked.path in self.public or self.trusts(asked)):
             return Refusal(401, f"the token is missing or wrong: {self.token_hint}")
         return None
+
+    def trusts(self, asked: Asked) -> bool:
+        """Tell whether this request may see text that can come from the data."""
+        return not self.token or self.accepts(asked.tokens)
 
     def _knows(self, host: str) -> bool:
         try:

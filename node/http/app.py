@@ -16,7 +16,7 @@ from werkzeug.exceptions import HTTPException
 from murmura.node.http.access import Access, Asked
 from murmura.node.http.actions import add_actions
 from murmura.node.http.metrics import Metrics
-from murmura.node.http.redaction import without_private_sources
+from murmura.node.http.redaction import redacted
 from murmura.node.machine.control.server import Handler
 from murmura.node.stored.status_view.view import view_of
 from murmura.protocols.status.node import NodeStatus, RunHistory
@@ -62,6 +62,8 @@ class Shown:
     alive: Problem
     ready: Problem
     started: Problem
+    may_show_text: Callable[[], bool] = lambda: True
+    """If not, even the holder of the token gets the redacted status."""
 
 
 def build_app(shown: Shown, access: Access, *, cookie: str) -> QuartTrio:
@@ -71,9 +73,17 @@ def build_app(shown: Shown, access: Access, *, cookie: str) -> QuartTrio:
       cookie: the name of the token cookie. Browsers share cookies between ports of one host.
     """
     app = _guarded_app(access, cookie)
-    _for_machines(app, shown)
+
+    def is_trusted() -> bool:
+        return shown.may_show_text() and access.trusts(current_request(cookie))
+
+    def status() -> NodeStatus:
+        report = shown.status()
+        return report if is_trusted() else redacted(report)
+
+    _for_machines(app, shown, is_trusted)
     _page_files(app, cookie)
-    _page_data(app, lambda: without_private_sources(shown.status()), shown.history)
+    _page_data(app, status, shown.history)
     return app
 
 
@@ -135,12 +145,12 @@ def current_request(cookie: str = "") -> Asked:
     )
 
 
-def _for_machines(app: QuartTrio, shown: Shown) -> None:
+def _for_machines(app: QuartTrio, shown: Shown, is_trusted: Callable[[], bool]) -> None:
     metrics = Metrics(shown.status)
 
     def health(problem: Problem) -> Callable[[], Any]:
         async def answer() -> Response:
-            found = problem()
+            found = problem() if is_trusted() else problem().partition(":")[0]
             return _text(found or "ok", 503 if found else 200)
 
         return answer

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from murmura.protocols.status.node import NodeStatus
-
-HIDDEN: Final = "(shown only on the node's machine)"
+HIDDEN: Final = "(hidden; see `murmura status`)"
 _PUBLIC_TEXT: Final = frozenset(
     {
         "peer_id",
@@ -42,15 +40,8 @@ _PUBLIC_TEXT: Final = frozenset(
 _OMITTED: Final = ("sample", "taught_sample", "own_data")
 
 
-def without_private_sources(status: NodeStatus) -> NodeStatus:
-    """Omit the names of a private run's model and data, since any local user can open the page."""
-    if not status["run"]["private"]:
-        return status
-    return {**status, "run": {**status["run"], "model": None, "data": None}}
-
-
 def redacted(value: Any) -> Any:
-    """Return the status of a node with private data, as other machines may see it.
+    """Return a status as a reader without the token may see it.
 
     It keeps the structure and numeric values, and only the text that is known to be harmless.
     """

@@ -186,7 +186,9 @@ def test_only_the_local_page_shows_anything_of_the_data(tmp_path, monkeypatch, a
             await nursery.start(server.run)
             paths = ("/api/status", "/api/history", "/metrics", "/readyz", "/healthz")
             pages = [await get(server.address.port, f"{path}?token={'t' * 16}") for path in paths]
+            anonymous = [await get(server.address.port, path) for path in paths]
             nursery.cancel_scope.cancel()
+        assert not any(MARKER in page.text or str(tmp_path) in page.text for page in anonymous)
         text, section = (
             "".join(page.text for page in pages),
             pages[0].json["services"]["collective"],

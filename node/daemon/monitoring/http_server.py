@@ -20,11 +20,10 @@ from murmura.node.daemon.monitoring.liveness import alive_problem, ready_problem
 from murmura.node.daemon.monitoring.status import build_status
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.participation.recording import history_of
-from murmura.node.errors import ConfigError, file_error
+from murmura.node.errors import ConfigError, NodeError, file_error
 from murmura.node.http.access import Access
 from murmura.node.http.app import Shown, build_app
 from murmura.node.http.listener import BoundedListener
-from murmura.node.http.redaction import redacted
 from murmura.node.http.server import listen, serve_app
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.files import write_atomically
@@ -50,21 +49,18 @@ class HttpServer:
         self.address = address
         self._listener = listener
         self._status: tuple[float, NodeStatus] | None = None
-        token = (
-            ""
-            if address.is_loopback
-            else load_token(participation.machine.paths.state_dir / "http-token")
-        )
+        token = _token_for(address, participation.machine.paths.state_dir / "http-token")
         names = frozenset(name.lower() for name in participation.machine.config.http_hosts)
         self._app = build_app(
             Shown(
                 status=self._shared_status,
                 history=lambda: history_of(participation),
                 alive=functools.partial(alive_problem, self._machine),
-                ready=self._ready_problem,
+                ready=functools.partial(ready_problem, participation),
                 started=functools.partial(started_problem, self._machine),
+                may_show_text=self._may_show_text,
             ),
-            Access(names=names, token=token),
+            Access(names=names, token=token, admits_all=address.is_loopback),
             cookie=f"murmura-token-{address.port}",
         )
 
@@ -84,20 +80,14 @@ class HttpServer:
     def _shared_status(self) -> NodeStatus:
         now_s = trio.current_time()
         if self._status is None or now_s - self._status[0] >= SHARED_S:
-            status = build_status(self._participation, now_unix_s=unix_s())
-            self._status = (now_s, redacted(status) if self._hides_data else status)
+            self._status = (now_s, build_status(self._participation, now_unix_s=unix_s()))
         return self._status[1]
 
-    def _ready_problem(self) -> str:
-        problem = ready_problem(self._participation)
-        return problem.partition(":")[0] if self._hides_data else problem
-
-    @property
-    def _hides_data(self) -> bool:
-        """With `http_hosts`, a proxy may forward other machines to a loopback address."""
+    def _may_show_text(self) -> bool:
+        """Own data stays on this machine. With `http_hosts`, a proxy may forward other machines."""
         run = self._participation.membership.spec
         is_remote = not self.address.is_loopback or bool(self._machine.config.http_hosts)
-        return is_remote and run is not None and run.has_own_data
+        return not (is_remote and run is not None and run.has_own_data)
 
 
 @asynccontextmanager
@@ -109,6 +99,17 @@ async def open_server(participation: Participation) -> AsyncIterator[HttpServer]
         server = HttpServer(participation, address, listener)
         log.info("http: address=%s", server.address, extra=DISPLAY)
         yield server
+
+
+def _token_for(address: HttpAddress, path: Path) -> str:
+    """Loopback is of use without the token, so a full disk does not close it. Raises NodeError."""
+    try:
+        return load_token(path)
+    except NodeError as error:
+        if not address.is_loopback:
+            raise
+        log.warning("the status page shows only figures: %s", error.reason)
+        return secrets.token_urlsafe(32)
 
 
 def load_token(path: Path) -> str:

@@ -318,12 +318,8 @@ def test_a_read_only_page_shows_what_a_lender_asks_and_no_controls(opened: Any) 
         assert page.locator("img, #controls:visible").count() == 0
 
 
-@pytest.mark.parametrize("private", [False, True])
-def test_it_names_absent_members_and_the_sources_of_a_public_run(
-    opened: Any, private: bool
-) -> None:
+def test_it_names_absent_members_and_the_sources(opened: Any) -> None:
     status = status_of("gossip")
-    status["run"]["private"] = private
     status["network"]["names"] = {SLOW_PEER: MARKUP}
     contact = {"peer_id": SLOW_PEER, "seconds_ago": 7200, "may_be_further": False}
     status["services"]["presence"] = {"last_contacts": [contact]}
@@ -331,8 +327,7 @@ def test_it_names_absent_members_and_the_sources_of_a_public_run(
         page = opened(f"http://127.0.0.1:{port}/")
         assert page.inner_text("#away .peer") == f"{MARKUP} (last contact 2 h 0 min ago)"
         names = page.locator("#sources dd").all_inner_texts()
-        assert names == ([] if private else ["owner/tiny", "faq.csv"])
-        assert ("faq.csv" in page.request.get(f"{page.url}api/status").text()) != private
+        assert names == ["owner/tiny", "faq.csv"]
 
 
 def test_axis_labels_are_distinct_and_fit(opened: Any, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -64,7 +64,10 @@ def test_readiness_is_of_this_node_and_not_of_its_run(
             node.machine.lifecycle.needs_state("pipeline", "fetching stage 1")
             not_ready = await get(port, "/readyz")
             assert not_ready.status == 503
-            assert not_ready.text.startswith(("joining: ", "syncing: "))
+            assert not_ready.text in ("joining\n", "syncing\n")
+            token = load_token(node.machine.paths.state_dir / "http-token")
+            explained = await get(port, "/readyz", Authorization=f"Bearer {token}")
+            assert explained.text.startswith(("joining: ", "syncing: "))
             node.machine.lifecycle.has_state("pipeline", "has it")
             assert (await get(port, "/readyz")).status == 200
             # An unhealthy run: it has stood still for longer than it may. This node can do nothing about it.
@@ -122,6 +125,25 @@ def test_an_exposed_page_wants_the_token_and_then_keeps_it_as_a_cookie(tmp_path:
             assert "HttpOnly" in cookie
             assert (await get(port, "/", Cookie=cookie.partition(";")[0])).status == 200
             assert (await get(port, "/?token=wrong")).status == 401
+
+    trio.run(main)
+
+
+@pytest.mark.parametrize("private", [True, False])
+def test_loopback_shows_no_text_without_the_token(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, private: bool
+) -> None:
+    row = "Adler earns 40 thousand"
+
+    async def main() -> None:
+        async with serving(tmp_path, private=private) as (node, _, port):
+            monkeypatch.setattr(node.health, "problem", lambda now_s: f"cannot read {row}")
+            node.machine.lifecycle.needs_state("pipeline", f"cannot read {row}")
+            for path in ("/", "/api/status", "/api/history", "/metrics", "/readyz", "/healthz"):
+                for query in ("", "?token=wrong"):
+                    assert row not in (await get(port, path + query)).text
+            token = load_token(node.machine.paths.state_dir / "http-token")
+            assert row in (await get(port, f"/api/status?token={token}")).text
 
     trio.run(main)
 
