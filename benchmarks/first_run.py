@@ -123,7 +123,8 @@ class Joiner:
             address = json.loads(self._run("murmura", "id", "--json"))["addresses"][0]
             self._run("murmura", "status")
             friend_s = self._friend()
-            seen = json.loads(self._run("murmura", "status", "--peer", address, "--json"))
+            remote = ("--peer", address, "--join", self._run("murmura", "invite").split()[-1])
+            seen = json.loads(self._run("murmura", "status", *remote, "--json"))
             self._run("murmura", "export", "model.safetensors")
             self._run("murmura", "drain")
             code = node.wait(LEAVE_S)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import hmac
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Annotated, Final
+from typing import Annotated, ClassVar, Final
 
 import msgpack
 
-from murmura.protocols.amendments.amendment import Access
+from murmura.protocols.amendments.amendment import Access, Peers
 from murmura.protocols.amendments.chain import BYTES_MAX, Signed
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
@@ -17,7 +17,7 @@ from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.invite import TEXT_MAX, InviteError, invite_from_text
 from murmura.protocols.ports import Signer, VerifySignature
 from murmura.protocols.run import RUN_BYTES_MAX, run_from_canonical_bytes_untrusted
-from murmura.protocols.schema import Range, SchemaError, Size, encode
+from murmura.protocols.schema import Range, SchemaError, Size, encode, encode_for_peers
 from murmura.protocols.untrusted import decode_untrusted
 
 EARLIER_MAX: Final = 100
@@ -65,6 +65,8 @@ class EarlierRun:
 class Announcement:
     """It is complete, so a member needs only the newest. A private team's is secret."""
 
+    ADDED: ClassVar[tuple[str, ...]] = ("followers",)
+
     number: Annotated[int, Range(2, 1 << 30)]
     """The team's first run has number 1, and no announcement."""
     permit: Permit
@@ -73,6 +75,8 @@ class Announcement:
     access: Access
     """The bans and the allowlist with which the previous run ended."""
     earlier: Annotated[tuple[EarlierRun, ...], Size(1, EARLIER_MAX)]
+    followers: Peers | None = None
+    """After a change of data: the only peers that an earlier invite leads to this run."""
 
     def __post_init__(self) -> None:
         try:
@@ -93,8 +97,12 @@ class Announcement:
         """The team's runs in order. The first one identifies the team."""
         return (*(each.run for each in self.earlier), self.run)
 
+    def leads(self, peer: PeerID) -> bool:
+        """Tell whether an earlier invite is enough for this peer."""
+        return self.followers is None or peer in self.followers
+
     def signed(self, founder: Signer) -> Signed:
-        body = bytes(msgpack.packb(encode(self)))
+        body = bytes(msgpack.packb(encode_for_peers(self)))
         return Signed(body, founder.sign(_ANNOUNCEMENT + body))
 
 

@@ -30,6 +30,10 @@ _OTHERWISE_S: Final = 300.0
 """The least time between two questions to one contact."""
 _PER_CONTACT_S: Final = 2.0
 """Bounds the rate of questions in a large team."""
+_REFUSED: Final = (
+    "a member says that this node may not follow to the team's later run: the owner has excluded"
+    " it, or that run has new data; ask the owner for a new invite"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,18 +135,20 @@ class Member:
                 effects.append(Enter(signed) if self.is_behind else Keep(signed))
         return [*effects, *self._ask(event.now_s)]
 
-    def answer(self, peer: PeerID, question: Question) -> Reply:
-        """Answer a peer that has shown an invite to one of the team's runs."""
+    def answer(self, peer: PeerID, question: Question, invited_to: RunID | None = None) -> Reply:
+        """Answer a peer that has shown an invite to one of the team's runs, by default an earlier one."""
         if self.newest is None or question.number >= self.number:
             return Reply()
         if self._refuses(peer) or (self.is_behind and self.newest.access.refuses(peer)):
+            return Reply(refused=True)
+        if invited_to != self.newest.run and not self.newest.leads(peer):
             return Reply(refused=True)
         return Reply(announcement=self._signed)
 
     def _receive(self, peer: PeerID, reply: Reply) -> Iterator[Effect]:
         self.obstacles.pop(peer, None)
         if reply.refused:
-            self.obstacles[peer] = "a member says that the owner has excluded this node"
+            self.obstacles[peer] = _REFUSED
         if (signed := reply.announcement) is None:
             return
         try:

@@ -140,7 +140,7 @@ def test_a_follower_comes_along_on_the_first_invite(is_split):
         await job.finish()
         first = model_hash(Path("result"))
         job.write(8)
-        assert "Earlier invites lead to it" in await job.train(options)
+        assert friend.peer_id.short in (await job.train(options)).partition("can follow")[2]
         assert friend.run.run_id == exported_run(Path("result"))
         assert "notes@2" in await friend.output("runs")
         await friend.output("export notes theirs")
@@ -155,13 +155,52 @@ def test_a_follower_comes_along_on_the_first_invite(is_split):
     play(scenario)
 
 
+def has_text(node, text):
+    return any(text in file.read_bytes() for file in node.state_dir.rglob("*") if file.is_file())
+
+
+@pytest.mark.guard
+@pytest.mark.parametrize("change", ["version", "amendment"])
+@pytest.mark.parametrize("has_visited", [False, True])
+def test_an_old_invite_opens_no_new_data(change, has_visited):
+    async def scenario(world):
+        job = Job(world)
+        job.owner.start(f"{job.data} --context 16 {SHORT} --members 2 --stay")
+        invite = await job.owner.invite()
+        friend, holder = world.node("b"), world.node("c")
+        friend.start(f"--join {invite} --follow")
+        await world.until(lambda: job.owner.progress.finished and friend.progress.finished)
+        if has_visited:
+            holder.start(f"--join {invite} --follow")
+            await world.until(lambda: has_text(holder, b"Shelf 1 has 7 tubes"), 60)
+        job.write(4711)
+        if change == "version":
+            await job.owner.stop()
+            job.owner.start(f"{job.data} --context 16 {SHORT} --members 2 --stay")
+        else:
+            done = await job.owner.murmura(f"amend --data {job.data} --steps +3")
+            assert friend.peer_id.short in done.stderr.partition("get the new data")[2]
+        await world.until(lambda: has_text(friend, b"has 4711 tubes"), 120)
+        if not has_visited:
+            holder.start(f"--join {invite} --follow")
+        assert not await world.within(60, lambda: has_text(holder, b"has 4711 tubes"))
+        if change == "version":
+            await holder.stop()
+            holder.start(f"--join {await job.owner.invite()}")
+        else:
+            await job.owner.output(f"amend --allow {holder.peer_id}")
+        await world.until(lambda: has_text(holder, b"has 4711 tubes"), 400)
+
+    play(scenario)
+
+
 @pytest.mark.guard
 @pytest.mark.parametrize("obstacle", ["ban", "start over", "public"])
 def test_the_next_version_stays_closed_to(obstacle):
     async def scenario(world):
         job = Job(world)
         options = f"{SHORT} --members 2"
-        job.start(options + " --no-private --share-text" * (obstacle == "public"))
+        job.start(options + " --public --share-text" * (obstacle == "public"))
         friend = world.node("b")
         friend.verb = "join"
         friend.start(f"{await job.owner.invite()} --follow")

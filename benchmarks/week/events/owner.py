@@ -27,7 +27,9 @@ async def halve_rate(scene: Scene) -> None:
 
 async def replace_data(scene: Scene) -> None:
     text = write_text(scene.group.owner.files / "more.txt", member=9, paragraphs=200)
-    await amend(f"--data {text} --steps +8", scene)
+    is_restricted = (scene.group.owner, "amend --no-allowlist") in scene.group.to_undo
+    audience = "" if is_restricted else " --no-allowlist"  # nobody would admit later newcomers
+    await amend(f"--data {text} --steps +8{audience}", scene)
 
 
 async def recut(scene: Scene) -> None:

@@ -32,7 +32,8 @@ from murmura.node.stored.run.versions import (
     stored_versions,
 )
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.node.stored.team.succession import inherit, permit_for
+from murmura.node.stored.team.followers import followers_text
+from murmura.node.stored.team.succession import inherit, permit_for, permitted_followers
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import listed
 
@@ -205,7 +206,7 @@ def _new(command: Command, paths: Paths, run: RunSpec, versions: Sequence[Versio
     notice = f"Version {version.number} of {run.name} starts from the beginning, with {changes}."
     permit = None if command.start_over else permit_for(paths, run, started)
     if permit:
-        notice += " Earlier invites lead to it only with `murmura join INVITE --follow`."
+        notice += f" {followers_text(permitted_followers(paths, run, permit))}"
     elif kept_addresses(paths.run_dir(last.run)):
         notice += " Its members need the new invite."
     version = replace(version, permit=permit)

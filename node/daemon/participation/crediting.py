@@ -1,9 +1,12 @@
-"""The service that stores the ledger of contributions and completes it from members' reports."""
+"""The service that stores the ledger of contributions and completes it from members' reports.
+
+It also records who was present during training, since helpers and slow members earn no credit.
+"""
 
 from __future__ import annotations
 
 import logging
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from pkgutil import resolve_name
 from typing import Final
 
@@ -20,10 +23,12 @@ from murmura.node.stored.history.contributions import (
     write_ledger,
 )
 from murmura.node.stored.lifetime import Work, totals, work_elsewhere, work_of
+from murmura.node.stored.run.participants import read_attendance, write_attendance
 from murmura.node.stored.run.siblings import read_siblings
-from murmura.protocols.contributions.ledger import LedgerState, Terms
+from murmura.protocols.contributions.ledger import ENTRIES_MAX, LedgerState, Terms
 from murmura.protocols.contributions.report import REPORTED_MAX, ContributionsReport, summarize
 from murmura.protocols.ids import PeerID
+from murmura.protocols.invite import check_address
 from murmura.protocols.run.public import DetailedStatus
 from murmura.protocols.status.node import named_sections
 from murmura.protocols.status.services import ContributionsSection
@@ -79,6 +84,7 @@ class Crediting:
             nursery.start_soon(self._keep_saving)
             nursery.start_soon(self._keep_asking)
             nursery.start_soon(self._read_other_runs)
+            nursery.start_soon(self._keep_attendance)
             while True:
                 self._publish()
                 await trio.sleep(_TICK_S)
@@ -103,6 +109,27 @@ class Crediting:
         self._elsewhere = await trio.to_thread.run_sync(
             work_elsewhere, machine.paths, machine.peer_id, run
         )
+
+    async def _keep_attendance(self) -> None:
+        participation = self._participation
+        membership = participation.membership
+        stored = read_attendance(membership.folder, membership.run_id)
+        seen = dict(stored)
+        while True:
+            # A restarted node learns only later that its run has finished; the ledger knows at once.
+            has_steps_left = self._saved.step < participation.run.training.steps
+            if has_steps_left and not participation.progress().finished:
+                members = set(map(check_address, membership.remembered))
+                for peer in await self._machine.host.peers():
+                    if peer in members and (peer in seen or len(seen) < ENTRIES_MAX):
+                        seen[peer] = participation.names.known.get(peer) or seen.get(peer, "")
+            if seen != stored:
+                with suppress(OSError):  # a full disk is reported for the ledger
+                    await trio.to_thread.run_sync(
+                        write_attendance, membership.folder, membership.run_id, seen
+                    )
+                    stored = dict(seen)
+            await trio.sleep(_TICK_S)
 
     def _note_switch(self) -> None:
         """Members must not get the old table from a node that is on their lineage."""

@@ -18,6 +18,7 @@ from murmura.node.errors import ConfigError, NodeError
 from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.modes import info_of
 from murmura.node.stored.run_file.reading import read_run_file
+from murmura.node.stored.team.followers import followers_of, followers_text
 from murmura.node.stored.team.store import Queued, Teams
 from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.amendments.amendment import Access
@@ -77,13 +78,18 @@ def announcement_of(
     ended = EarlierRun(
         membership.run_id, membership.original.canonical_bytes(), team_key(membership.run_key)
     )
+    access = _access(participation)
+    earlier = previous.runs if previous else (membership.run_id,)
+    followers = followers_of(machine.paths, run, earlier, access)
+    log.info("team: the next run is %s. %s", run.name, followers_text(followers), extra=DISPLAY)
     return Announcement(
         number=previous.number + 1 if previous else 2,
         permit=entry.permit,
         canonical=run.canonical_bytes(),
         invite=replace(membership.invite(addresses), run=run.run_id, run_key=key).to_text(),
-        access=_access(participation),
+        access=access,
         earlier=with_run(previous.earlier if previous else (), ended),
+        followers=None if followers is None else tuple(followers),
     )
 
 

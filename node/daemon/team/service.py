@@ -219,7 +219,7 @@ class TeamService:
 
     @TEAM.handler
     async def _answer(self, incoming: Incoming, question: Question) -> Reply:
-        return self._core.answer(incoming.peer, question)
+        return self._core.answer(incoming.peer, question, incoming.hello.run)
 
     # --- starting the next run ---
 

@@ -25,6 +25,8 @@ from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.amendments.text import stage_own_text
 from murmura.node.stored.amendments.weights import Daemon, Rewind, capture, capture_any
 from murmura.node.stored.run.membership import kept_addresses
+from murmura.node.stored.run.participants import participants
+from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.amendments.amendment import (
     CONTINUE,
     STATED_CONTEXT,
@@ -109,8 +111,9 @@ class Drafter:
     check_fits: Callable[[RunSpec], object] = lambda run: None
 
     def draft(self, request: Request) -> Amendment:
-        access = self._access(request)
         phase = self._phase(request)
+        closes = self._closes(phase, request)
+        access = self._access(request, closes=closes)
         continues = False
         if phase is not None and request.recut:
             phase = self._recut(phase, request)
@@ -142,7 +145,15 @@ class Drafter:
             self.say(f"This discards {counted(reached - step, 'step')}, up to step {reached:,}.")
         return reached - step
 
-    def _access(self, request: Request) -> Access:
+    def _closes(self, phase: Phase | None, request: Request) -> bool:
+        """Tell whether an invite to this private run would be enough to get new data."""
+        chain = self.chain
+        has_new_data = phase is not None and phase.data not in (None, chain.run.data)
+        has_list = chain.access.allowlist is not None or chain.original.security.owner
+        is_private = (self.store.folder / "key").exists()
+        return has_new_data and is_private and not has_list and request.allowlist is None
+
+    def _access(self, request: Request, *, closes: bool) -> Access:
         if self.me in (*request.ban, *request.disallow):
             raise ConfigError("a node cannot exclude itself")
         old = self.chain.access
@@ -151,6 +162,11 @@ class Drafter:
         has_guests = bool(self.chain.original.security.owner)
         if request.allowlist is False:
             listed = None
+        elif closes:
+            found = [
+                p for p in participants(self.store.folder, self.chain.original) if p not in banned
+            ]
+            listed = (self.me, *found[: ALLOWED_MAX - 1 - len(request.allow)])
         elif listed is None and (
             request.allowlist or (has_guests and (request.allow or request.disallow))
         ):

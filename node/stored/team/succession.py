@@ -10,9 +10,12 @@ from murmura.node.stored.amendments.keys import keys_in
 from murmura.node.stored.amendments.store import Store, inherit_access
 from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.run.membership import Membership, kept_addresses
+from murmura.node.stored.run.participants import Named
 from murmura.node.stored.run.relay_pass import keep_pass, stored_pass
 from murmura.node.stored.run.versions import Version, keep_version, read_version
+from murmura.node.stored.team.followers import followers_of
 from murmura.node.stored.team.store import ADDRESSES_MAX, Team, Teams
+from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import RunID
 from murmura.protocols.ports import Signer
 from murmura.protocols.run import RunSpec
@@ -49,6 +52,17 @@ def permit_for(paths: Paths, run: RunSpec, earlier: Sequence[Version]) -> Permit
     return Permit.of(run.run_id, Identity.load(paths.identity).peer_id, runs, key)
 
 
+def permitted_followers(paths: Paths, run: RunSpec, permit: Permit) -> Named | None:
+    """Return who may use a permit to follow; see `followers_of`. Raises NodeError."""
+    return followers_of(paths, run, permit.after, _last_access(paths, permit))
+
+
+def _last_access(paths: Paths, permit: Permit) -> Access:
+    source = paths.run_dir(permit.after[-1])
+    last = stored_spec(source, permit.after[-1])
+    return Store(source, last).newest().access if last else Access()
+
+
 def inherit(paths: Paths, permit: Permit) -> None:
     """Give the new run the bans, allowlist and relay of the last one. Raises NodeError."""
     source, target = paths.run_dir(permit.after[-1]), paths.run_dir(permit.run)
@@ -73,13 +87,15 @@ def succeeding_team(
         return None
     key = team_key((source / "key").read_bytes())
     ended = EarlierRun(last.run_id, last.canonical_bytes(), key)
+    followers = permitted_followers(paths, run, permit)
     announcement = Announcement(
         number=previous.number + 1 if previous else 2,
         permit=permit,
         canonical=run.canonical_bytes(),
         invite=membership.invite(addresses).to_text(),
-        access=Store(source, last).newest().access,
+        access=_last_access(paths, permit),
         earlier=with_run(previous.earlier if previous else (), ended),
+        followers=None if followers is None else tuple(followers),
     )
     known = dict.fromkeys((*kept_addresses(source), *(team.addresses if team else ())))
     return Team(newest=announcement.signed(founder), addresses=tuple(known)[:ADDRESSES_MAX])

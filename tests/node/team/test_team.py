@@ -10,6 +10,7 @@ from trio.testing import MockClock
 from murmura.node.daemon.assembly.parts import assemble
 from murmura.node.daemon.assembly.public import serve_public
 from murmura.node.daemon.assembly.startup import prepared
+from murmura.node.daemon.participation.crediting import Crediting
 from murmura.node.daemon.team.service import TeamService
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig, load
@@ -86,6 +87,7 @@ class Daemon:
         async with trio.open_nursery() as nursery:
             for service in (node.caller, node.joining, self.team):
                 await nursery.start(service.run)
+            await nursery.start(Crediting(node).run)
             await lifecycle.drain_asked.wait()
             nursery.cancel_scope.cancel()
         self.world.network.crash(host.peer_id)
@@ -143,6 +145,22 @@ async def test_a_node_moves_only_while_it_consents(world, owner, invite):
     await owner.move_to("third")
     await member.start(join=second, follow=False)
     assert (member.node.run.name, member.team.status()["number"]) == ("second", 3)
+
+
+@in_team
+async def test_new_data_reaches_only_those_that_took_part(world, owner, invite):
+    member = await Daemon(world, "m").start(join=invite, follow=True)
+    absent = await Daemon(world, "a").start(join=invite, follow=True)
+    await absent.stop()
+    for name in ("second", "third"):  # the third has the data of the second
+        await owner.move_to(name, SHARED.replace("0" * 64, "1" * 64))
+        holder = await Daemon(world, f"h-{name}").start(join=invite, follow=True)
+        assert holder.team.status()["number"] == 1
+        assert "ask the owner for a new invite" in holder.team.status()["warning"]
+    await absent.start(join=invite, follow=True)
+    invited = await Daemon(world, "i").start(join=invite_of(owner.node))
+    for daemon in (member, absent, invited):
+        assert (daemon.node.run.name, daemon.team.status()["number"]) == ("third", 3)
 
 
 @in_team

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
@@ -37,6 +38,7 @@ from murmura.node.stored.amendments.weights import Daemon, Rewind
 from murmura.node.stored.forecast.memory import check_fits
 from murmura.node.stored.members import known_members
 from murmura.node.stored.run.last_run import addressed_run
+from murmura.node.stored.run.participants import names_text, participants
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.allowlist import ALLOWED_MAX
@@ -94,7 +96,7 @@ class _Rewind(click.ParamType[Rewind]):
 @click.option(
     "--data",
     metavar="PATH",
-    help="Replace the data. To add text, name a directory with the old and the new.",
+    help="Replace the data, for those that have taken part. To add text, name a directory with the old and the new.",
 )
 @click.option(
     "--context",
@@ -314,11 +316,23 @@ def _amend(drafter: Drafter, request: Request, key: Identity) -> Chain:
         _say("Keep this node online until another member has applied the amendment.")
     if chain.entries[-1].amendment.summary.startswith(CONTINUE):
         _say("Members keep their state, and training continues from the furthest one.")
-    if request.data and not (drafter.store.folder / "key").exists():
+    if request.data and chain.access.allowlist is not None:
+        _say_audience(drafter, chain.access.allowlist)
+    elif request.data and not (drafter.store.folder / "key").exists():
         _say(
             "This run is public, so members get the new data only from a node with `murmura run --share-text`."
         )
     return chain
+
+
+def _say_audience(drafter: Drafter, allowlist: Sequence[PeerID]) -> None:
+    names = participants(drafter.store.folder, drafter.chain.original)
+    others = {peer: names.get(peer, "") for peer in allowlist if peer != drafter.me}
+    _say(
+        f"Only the nodes on the allowlist get the new data: {names_text(others) if others else 'this one'}."
+        " `murmura amend --allow PEER` admits another, and `murmura amend --no-allowlist` anyone"
+        " with the invite."
+    )
 
 
 def _show(chain: Chain, *, as_json: bool) -> None:

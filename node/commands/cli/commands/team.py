@@ -22,7 +22,7 @@ def command() -> None:
     """Queue later runs for the members of this node's run.
 
     Members that have joined with `murmura run --follow` take part in them without a new invite.
-    See `murmura help teams`.
+    New data reaches only those that have taken part before. See `murmura help teams`.
     """
 
 
