@@ -23,8 +23,10 @@ def assert_same(folder, *names):
 
 
 def arrive_late(folder, **flags):
+    """The run is public, so that its data is not shared."""
+
     async def script(world):
-        node, first = await start(world, "one")
+        node, first = await start(world, "one", private=False)
         await until(first, finished)
         await first.export(folder / "first", {})
         _, late = await start(world, "late", node, **flags)

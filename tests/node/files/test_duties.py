@@ -105,7 +105,7 @@ def test_a_paused_node_bans_on_evidence(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("flags", [{"private": True}, HELPER | {"share_text": True}])
+@pytest.mark.parametrize("flags", [{}, HELPER | {"private": False, "share_text": True}])
 def test_shards_are_served_during_a_pause_and_their_donor_is_named(tmp_path, sharded, flags):
     async def script(world):
         founder = await start(world, **sharded, **flags)
@@ -127,7 +127,7 @@ def test_shards_are_served_during_a_pause_and_their_donor_is_named(tmp_path, sha
             await member.machine.host.disconnect(founder.peer_id)
             with pytest.raises(DataError, match=r"last came from ada \(not connected\)") as raised:
                 await exchange.download(fetcher, second, tmp_path / "got")
-        assert ("--share-text" in str(raised.value)) == ("private" not in flags)
+        assert ("--share-text" in str(raised.value)) == ("share_text" in flags)
 
     play(tmp_path, script)
 
