@@ -32,7 +32,7 @@ def test_a_model_folder_is_tuned_with_a_friend_who_has_nothing(
         first = ForkedDaemon(tmp_path / "a", "--run", str(run_file), *usual)
         started.append(first)
         first.wait_ready()
-        invite = first.out.read_text().split()[-1]
+        invite = first.ask("invite")["invite"]
         friend = ForkedDaemon(tmp_path / "b", "--join", invite, *usual)
         started.append(friend)
         friend.wait_ready()

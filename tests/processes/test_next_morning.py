@@ -53,8 +53,7 @@ def test_the_same_commands_find_each_other_the_next_morning(
 ) -> None:
     town = Town(tmp_path, started)
     host = town.start("host", "--run", str(town.run_file))
-    line = host.out.read_text()
-    invite = line.split()[-1]
+    invite = host.ask("invite")["invite"]
     guest = town.start("guest", "--join", invite)
     for daemon in (host, guest):
         daemon.wait_until(together)
@@ -66,7 +65,8 @@ def test_the_same_commands_find_each_other_the_next_morning(
     host, guest = started[-2:] if first_back == "host" else started[:-3:-1]
     for daemon in (host, guest):
         daemon.wait_until(together)
-    assert host.out.read_text().split()[:3] == line.split()[:3], "others are invited every day"
+    assert "`murmura invite" in host.log.read_text().partition("the run is private")[2]
+    assert host.log.read_text().count("the run is private") == 2, "others are invited every day"
     late = town.start("late", "--join", invite)  # as it was passed on yesterday
     late.wait_until(together)
     stop_all([host, guest, late])

@@ -66,15 +66,9 @@ class Watch(Generic[ClusterT]):
         return node
 
     def invite(self, name: str) -> str:
-        """Wait for the line that a first node prints on standard output, and return the invite in it."""
-        node = self._watched[name].node
-        node.wait_ready()
-        deadline_s = time.monotonic() + INVITE_S
-        while not (words := node.out.read_text("utf-8").split()):
-            if node.process.poll() is not None or time.monotonic() > deadline_s:
-                raise NodeError(f"node {name} printed no invite; its log ends:", node.tail())
-            time.sleep(0.02)
-        return words[-1]
+        """Wait until a node is ready, and return its invite. Raises NodeError."""
+        self._watched[name].node.wait_ready()
+        return str(self.ask(name, "invite", timeout_s=INVITE_S)["invite"])
 
     def ask(self, name: str, method: str, *, timeout_s: float = ASK_S, **params: Any) -> Any:
         """Ask one node over its control socket. Raises NodeError."""
