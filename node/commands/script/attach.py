@@ -35,6 +35,7 @@ from murmura.node.commands.script.optimizer import (
 )
 from murmura.node.commands.script.ranks import shared_group
 from murmura.node.errors import ConfigError, NodeError, UnavailableError
+from murmura.node.machine.host.command_line import erase_secrets
 from murmura.protocols.ids import RunID
 from murmura.protocols.invite import invite_from_text
 from murmura.protocols.run import RunSpec
@@ -109,7 +110,8 @@ def attach(
         updates by samples, and otherwise by ranks.
       offload: Whether the host's copies of the trained parameters, 12 bytes each, are kept in files
         in `state_dir` or the temporary directory. By default, if they exceed half of the free memory.
-      private: `False` lets anyone who finds a new run join it. See `murmura.join`.
+      private: `False` lets anyone who finds a new run join it, and `True` refuses the invite of a
+        public run. See `murmura.join`.
 
     Returns:
       An `Attachment` for monitoring and leaving the run.
@@ -118,6 +120,7 @@ def attach(
       NodeError: If the run cannot be joined or uses a different model. The message describes the
         mismatch.
     """
+    erase_secrets()  # only the first rank calls `join`
     new_strategy = strategy
     if total_steps is not None:
         if steps is not None:
@@ -188,7 +191,7 @@ def _opened(
 
 
 def _print_invite(invite: str) -> None:
-    audience = "private" if invite_from_text(invite).run_key else "public"
+    audience = "private" if invite_from_text(invite).is_secret else "public"
     sys.stdout.write(f"the run is {audience}; other peers can join with the invite {invite}\n")
     sys.stdout.flush()
 

@@ -31,12 +31,13 @@ from murmura.node.daemon.monitoring.status import build_status
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.context import context_of
 from murmura.node.daemon.training.service import TrainingService
-from murmura.node.errors import NodeError
+from murmura.node.errors import ConfigError, NodeError
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.command_line import erase_secrets
 from murmura.node.machine.host.config import load
 from murmura.node.machine.host.paths import SOCKET_NAME_BYTES_MAX, temporary_root
 from murmura.node.services import Service
+from murmura.node.stored.run.membership import read_invite
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Mode, RunContext
 
@@ -283,8 +284,9 @@ def join(
         the same peer. If `None`, the identity is temporary.
       listen: Multiaddresses to listen on, as for `murmura run`. Use `/ip4/127.0.0.1/tcp/0` to
         accept local connections only.
-      private: `False` lets anyone who finds a new run join it. By default, a new run admits only
-        peers that have its invite, and one that is stored in `state_dir` keeps its audience.
+      private: By default, a new run admits only peers that have its invite, and one that is stored
+        in `state_dir` keeps its audience. `False` lets anyone who finds a new run join it. `True`
+        refuses the invite of a public run.
 
     Returns:
       A `Swarm` to use as a context manager.
@@ -292,7 +294,6 @@ def join(
     Raises:
       NodeError: On entering the swarm, if the invite or the run file is invalid.
     """
-
     erase_secrets()
 
     def startup(folder: Path, runtime: Path) -> Any:
@@ -308,6 +309,12 @@ def join(
         if run_file is not None:
             flags["run"] = str(Path(run_file).expanduser().absolute())
         # An empty environment: a script is what its arguments say, whatever the daemon's settings are.
-        return prepared(load(flags, environ={}), run=run)
+        effective = load(flags, environ={})
+        if private and (given := read_invite(effective.config)) and not given.is_secret:
+            raise ConfigError(
+                "this invite is to a public run, and private=True does not change that",
+                "omit `private` to join it anyway",
+            )
+        return prepared(effective, run=run)
 
     return Swarm(startup, Path(state_dir).expanduser() if state_dir is not None else None)

@@ -42,7 +42,7 @@ def revealed(words: Sequence[str], environ: Mapping[str, str]) -> list[str]:
 def erase_secrets() -> None:
     """Overwrite the secrets in the arguments that `ps` shows. `sys.argv` is a copy, and keeps them."""
     positions = secret_positions(sys.orig_argv)
-    if not positions:
+    if not positions or sys.platform not in ("linux", "darwin"):
         return
     import ctypes
 

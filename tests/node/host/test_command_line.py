@@ -6,7 +6,7 @@ import sys
 import psutil
 import pytest
 
-from murmura.node.machine.host.command_line import concealed, revealed
+from murmura.node.machine.host.command_line import concealed, erase_secrets, revealed
 from murmura.protocols.ids import RunID
 from murmura.protocols.invite import Invite
 from testkit.node.processes import Daemon, daemons, write_run_file
@@ -41,6 +41,13 @@ def test_a_restart_passes_secrets_in_the_environment(words, secret):
     arguments, variables = concealed(words)
     assert secret not in " ".join(arguments)
     assert revealed(arguments, variables) == words
+
+
+def test_a_command_also_starts_where_nothing_can_be_erased(monkeypatch):
+    monkeypatch.setattr(sys, "orig_argv", ["python", "status", "--join", INVITE])
+    monkeypatch.setattr(sys, "platform", "win32")
+    monkeypatch.setitem(sys.modules, "ctypes", None)
+    erase_secrets()
 
 
 def test_other_arguments_stay():

@@ -9,7 +9,9 @@ import pytest
 import torch
 
 import murmura
-from murmura.protocols.invite import invite_from_text
+from murmura.node.errors import ConfigError
+from murmura.protocols.ids import RunID
+from murmura.protocols.invite import Invite, invite_from_text
 
 ROOT = Path(__file__).parents[3]
 LOOPBACK = ["/ip4/127.0.0.1/tcp/0"]
@@ -52,6 +54,14 @@ def test_a_keyword_in_the_guide_belongs_to_what_its_section_uses():
 def has_signature(name):
     value = getattr(murmura, name)
     return callable(value) and not (isinstance(value, type) and issubclass(value, Exception))
+
+
+def test_a_script_that_asks_for_a_private_run_does_not_join_a_public_one():
+    model = torch.nn.Linear(4, 2)
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.1)
+    public = Invite(run=RunID(bytes(32))).to_text()
+    with pytest.raises(ConfigError, match="to a public run"):
+        murmura.attach(optimizer, public, model=model, listen=LOOPBACK, private=True)
 
 
 @pytest.mark.process
