@@ -34,6 +34,11 @@ _PUBLIC_TEXT: Final = frozenset(
         "line",
         "round",
         "part",
+        "lead",
+        "hosts",
+        "holders",
+        "expert",
+        "layers",
     }
 )
 """Any other text may contain a path, a row or an error about one, also under keys added later."""

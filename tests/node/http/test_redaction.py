@@ -15,3 +15,9 @@ def test_sources_are_withheld_and_absent_members_are_not():
     contact = {"peer_id": "12D3KooW", "seconds_ago": 90, "may_be_further": True}
     services = {"presence": {"last_contacts": [contact]}, "delivery": {"awaited": "12D3KooW"}}
     assert redacted(services) == services
+
+
+def test_the_page_can_still_draw_who_hosts_what():
+    moe = {"layers": ["ffn0"], "table": [{"expert": "ffn0.5", "hosts": ["12D3KooW"]}]}
+    pipeline = {"lead": "12D3KooW", "copies": {"stages": [{"holders": ["12D3KooW"]}]}}
+    assert redacted([moe, pipeline]) == [moe, pipeline]
