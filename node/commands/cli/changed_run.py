@@ -128,7 +128,7 @@ def _predecessors(file: Path, new: RunSpec, paths: Paths) -> Iterator[Stored]:
 
 
 def _explain(what: str, old: Stored, paths: Paths, amend: str, edit: str) -> None:
-    """Refuse if `amend` has options that make the change. Otherwise warn, as earlier releases did start over."""
+    """Refuse if `amend` has options that make the change. Otherwise say where the old run stays."""
     run = old.run
     resume = f"`murmura run --run {paths.kept_run(old.run.run_id)} --data OLD_DATA`"
     can_amend = run.security.owner_key and ("--data" not in amend or run.data.is_replaceable)

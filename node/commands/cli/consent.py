@@ -61,14 +61,11 @@ def check_starting_options(
         )
 
 
-def confirm_data(
-    effective: EffectiveSettings, choice: Choice, *, has_text: bool, names_settings: bool
-) -> None:
+def confirm_data(effective: EffectiveSettings, choice: Choice, *, names_settings: bool) -> None:
     """Ask before new data enters a run, unless the command names both. Raises ConfigError, Abort.
 
     Args:
-      has_text: the command has the argument TEXT, with which it would usually start a run.
-      names_settings: it names its settings file.
+      names_settings: the command names its settings file.
     """
     run = choice.setting
     data = effective.setting("data")
@@ -76,24 +73,14 @@ def confirm_data(
         return
     if run.is_from_environment and data.is_from_environment:
         return  # a container, whose terminal may be unattended
-    if not _has_new_data(effective, choice):
-        if can_ask() and not run.is_typed:
-            _confirm_added_files(effective, choice)
-        return
-    origin = f" (from {data.source})" if data.is_configured else ""
-    what = f"{shown(data.value)}{origin} would enter the run {choice.title}"
-    if can_ask():
-        _ask(effective, choice, what)
-        return
-    is_doubtful = _is_used_elsewhere(effective) if run.is_typed else has_text
     is_deployed = names_settings or run.is_from_environment or data.is_from_environment
-    is_service = (is_deployed or Supervisor().is_present) and not _is_in_login_session()
-    if is_doubtful and not is_service:
-        raise ConfigError(
-            what,
-            f"{choice.reason}. Add --yes to confirm this, or start a new run:"
-            f" {_new_run_command(effective)}",
-        )
+    if (is_deployed or Supervisor().is_present) and not (can_ask() or _is_in_login_session()):
+        return  # a service, whose settings are its operator's answer
+    if _has_new_data(effective, choice):
+        origin = f" (from {data.source})" if data.is_configured else ""
+        _ask(effective, choice, f"{shown(data.value)}{origin} would enter the run {choice.title}")
+    elif not run.is_typed:
+        _confirm_added_files(effective, choice)
 
 
 def _confirm_added_files(effective: EffectiveSettings, choice: Choice) -> None:
@@ -105,6 +92,12 @@ def _confirm_added_files(effective: EffectiveSettings, choice: Choice) -> None:
 
 
 def _ask(effective: EffectiveSettings, choice: Choice, what: str) -> None:
+    if not can_ask():
+        raise ConfigError(
+            what,
+            f"{choice.reason}. Add --yes to confirm this, or start a new run:"
+            f" {_new_run_command(effective)}",
+        )
     new_run = complete_hints(_new_run_command(effective))
     click.echo(
         f"{what}, because {choice.reason}.\n"
@@ -122,10 +115,6 @@ def _has_new_data(effective: EffectiveSettings, choice: Choice) -> bool:
     paths = effective.paths
     run = choice.run_id
     return _place(effective) not in (last_data_of(paths, run), stored_place(paths.run_dir(run)))
-
-
-def _is_used_elsewhere(effective: EffectiveSettings) -> bool:
-    return _place(effective) in map(stored_place, effective.paths.state_dir.glob("runs/*"))
 
 
 def _place(effective: EffectiveSettings) -> str:

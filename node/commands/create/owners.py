@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.created_files import as_state_owner
-from murmura.node.errors import NodeError
+from murmura.node.errors import ConfigError, NodeError
 from murmura.node.machine.host.identity import Identity
 from murmura.node.stored.amendments.keys import default_key
 from murmura.protocols.ids import PeerID
-from murmura.protocols.notes import Say, Topic
 from murmura.swarm.runtime.planning.tables import Commented, Table
 
 
-def security_table(choices: Choices, say: Say) -> Table:
+def security_table(choices: Choices) -> Table:
     """Return the table, which may be empty. Keys are created at their first use. Raises NodeError."""
     table: Table = {}
-    if not choices.no_owner and (owner := choices.owner or _default_owner(choices.state_dir, say)):
+    if not choices.no_owner:
+        owner = choices.owner or _default_owner(choices.state_dir)
         table["owner_key"] = Commented(str(owner), "may change the run with `murmura amend`")
     if choices.guests:
         table["owner"] = Commented(
@@ -25,17 +25,16 @@ def security_table(choices: Choices, say: Say) -> Table:
     return table
 
 
-def _default_owner(state_dir: str, say: Say) -> PeerID | None:
+def _default_owner(state_dir: str) -> PeerID:
     with as_state_owner(state_dir) as paths:
         try:
             return default_key(paths.state_dir).peer_id
         except NodeError as error:
-            say(
-                Topic.MEMBERS.warning(
-                    f"nobody can amend this run, as it has no owner key ({error}); see --owner"
-                )
-            )
-            return None
+            raise ConfigError(
+                f"the run would have no owner key: {error.reason}",
+                "name a writable --state-dir, or a key with --owner ID; with --no-owner, nobody can"
+                " amend the run",
+            ) from error
 
 
 def _this_node(state_dir: str) -> PeerID:

@@ -73,10 +73,9 @@ def _from_stored_run(choices: Choices, say: Say) -> Choices:
         result = open_result(settings, lambda line: say(Topic.MODEL.summary(line)))
         facts = export_result(result, export, {})
         if facts["step"] is not None and facts["step"] < entry.spec.training.steps:
-            say(
-                Topic.MODEL.warning(
-                    f"the run {entry.title} has only reached step {facts['step']:,}"
-                )
+            raise ConfigError(
+                f"the run {entry.title} has only reached step {facts['step']:,}",
+                "let it finish, or pass what `murmura export RUN PATH` writes as the model",
             )
         return _from_directory(export.rename(export.with_name(file_stem(entry.spec.name))), choices)
 

@@ -9,7 +9,6 @@ from typing import Any, Final
 from murmura.node.commands.create.choices import DEFAULT_RANK, Choices
 from murmura.node.commands.create.findings import Dataset
 from murmura.node.errors import ConfigError
-from murmura.protocols.notes import Say, Topic
 from murmura.protocols.run.data import ColumnsSpec
 from murmura.protocols.run.training import TrainingSpec
 from murmura.protocols.run.traits import Feature, traits_of
@@ -18,13 +17,13 @@ from murmura.swarm.inputs.data.tasks.pairs import pair_columns, rating_column
 from murmura.swarm.runtime.planning.tables import Commented, Table
 
 _NAMING: Final = "`murmura new PATH --answer-column NAME --rejected-column NAME`"
+_IMITATING: Final = "`murmura new PATH --teach skill`"
 
 
 def preference_columns(
     rows: Sequence[Mapping[str, Any]],
     named: ColumnsSpec,
     choices: Choices,
-    say: Say,
     *,
     has_weights: bool,
 ) -> ColumnsSpec | None:
@@ -44,17 +43,18 @@ def preference_columns(
         return None
     if columns is None:
         if has_weights and (column := rating_column(rows)):
-            say(
-                Topic.GOAL.warning(
-                    f"the column {shown(repr(column))} suggests preferences, but the run"
-                    " will not learn any. They need a column of better and one of worse answers:"
-                    f" {_NAMING}. If you want none, `murmura new PATH --teach skill` confirms that"
-                )
+            raise ConfigError(
+                f"the column {shown(repr(column))} suggests preferences, so the run might learn"
+                " the bad answers too",
+                f"preferences need a column of better and one of worse answers: {_NAMING}."
+                f" To learn all answers, use {_IMITATING}",
             )
         return None
     if obstacle:
-        say(Topic.GOAL.warning(f"the rejected answers are not used, because {obstacle}"))
-        return None
+        raise ConfigError(
+            f"the rejected answers would not be used, because {obstacle}",
+            f"to learn only the chosen ones, use {_IMITATING}",
+        )
     return columns
 
 

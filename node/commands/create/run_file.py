@@ -52,7 +52,7 @@ def create_run_file(pattern: str, choices: Choices, say: Say, meter: Meter | Non
     refuse_conflicts(choices)
     has_random_name = choices.own_data and not choices.name
     choices = replace(choices, name=choices.name or _default_name(pattern, choices))
-    security = security_table(choices, say)
+    security = security_table(choices)
     state_dir = node_paths(choices.state_dir).state_dir
     machine = FounderMachine.read(choices.node_config(), cores_available(), state_dir)
     try:

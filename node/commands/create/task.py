@@ -29,7 +29,7 @@ def with_task(
     """Name the columns of the task that a table describes. Raises ConfigError."""
     data, sample = sampled(data)
     rows = sample.rows
-    pair = preference_columns(rows, data.columns, choices, say, has_weights=has_weights)
+    pair = preference_columns(rows, data.columns, choices, has_weights=has_weights)
     named = pair or data.columns
     if pair and not (pair.prompt or data.columns.rejected):
         task = guess_task(rows, pair)
@@ -37,7 +37,7 @@ def with_task(
         task = task_with(rows, named)
     if not (has_weights or named.answer):
         task = Task(proposed=task.certain or task.proposed)
-    if task.certain and not named.answer and not _is_table(task.certain, sample, choices, say):
+    if task.certain and not named.answer and not _is_table(task.certain, sample, choices):
         task = Task()
     columns = combined(named, task.certain)
     if task.proposed:
@@ -46,8 +46,10 @@ def with_task(
         if is_wanted:
             columns = proposed
         elif is_wanted is None:
-            doubt = _doubt(columns, proposed, task, sample, has_weights=has_weights)
-            say(Topic.COLUMNS.warning(doubt))
+            doubt, options = _doubt(columns, proposed, task, sample, has_weights=has_weights)
+            if has_weights:
+                raise ConfigError(doubt, options)
+            say(Topic.COLUMNS.warning(f"{doubt}: {options}"))  # only text suits a new model
         elif (
             (other := task.alternative)
             and not named.answer
@@ -58,21 +60,18 @@ def with_task(
     return replace(data, columns=replace(columns, labels=kind.labels)), kind
 
 
-def _is_table(columns: ColumnsSpec, sample: Sample, choices: Choices, say: Say) -> bool:
-    """Without a header, a transcript or numbered verses look like labelled texts."""
+def _is_table(columns: ColumnsSpec, sample: Sample, choices: Choices) -> bool:
+    """Without a header, a transcript or verses look like labelled texts. Raises ConfigError."""
     if not (sample.may_be_documents and columns.answer.isdecimal()):
         return True
     purpose = _purpose(columns, sample)
     if (is_table := choices.confirm(_question(columns, sample))) is not None:
         return is_table
-    say(
-        Topic.COLUMNS.warning(
-            f"the text is read as a table, so the model learns to {purpose}."
-            f" `murmura new PATH {_options(columns, ())}` confirms that, and"
-            " `murmura new PATH --column=text` reads it as a document"
-        )
+    raise ConfigError(
+        "the text may be a table or a document",
+        f"to {purpose}, use `murmura new PATH {_options(columns, ())}`."
+        " `murmura new PATH --column=text` reads it as a document",
     )
-    return True
 
 
 def _doubt(
@@ -82,8 +81,8 @@ def _doubt(
     sample: Sample,
     *,
     has_weights: bool,
-) -> str:
-    """Return the warning. Raises ConfigError if the table cannot be read without an answer."""
+) -> tuple[str, str]:
+    """Return the doubt, and the options for each answer. Raises ConfigError if only one is valid."""
     header = header_of(sample.rows)
     command = "murmura new PATH" if has_weights else "murmura new PATH --model MODEL"
     advice = f"to {_purpose(proposed, sample)}, use `{command} {_options(proposed, header)}`"
@@ -97,7 +96,8 @@ def _doubt(
     elif usual and usual.answer:
         confirming = _options(ColumnsSpec(answer=usual.answer), header)
     elif sample.may_be_documents:
-        return f"the text looks like a table, but is read as a document: {advice}"
+        as_document = "`murmura new PATH --column=text` reads it as a document"
+        return "the text looks like a table", f"{advice}. {as_document}"
     else:
         lacks = "header" if header == column_numbers(len(header)) else "column 'text'"
         if other := task.alternative:
@@ -110,8 +110,8 @@ def _doubt(
     unused = list(map(repr, task.unused))
     cause = f", because it does not use {listed(unused)}" if unused else ""
     return (
-        f"the run may miss this table's task{cause}: {advice}."
-        f" If it is right as it is, `murmura new PATH {confirming}` confirms that"
+        f"the run may miss this table's task{cause}",
+        f"{advice}. If it is right as it is, `murmura new PATH {confirming}` confirms that",
     )
 
 

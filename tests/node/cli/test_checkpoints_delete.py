@@ -34,7 +34,8 @@ def deleted(state: Path, *words: str, answer: str = "") -> Result:
 def test_what_was_named_goes_and_the_run_stays_known(tmp_path: Path) -> None:
     run, folder = made(tmp_path, "letters")
     _, other = made(tmp_path, "poems")
-    shown = deleted(tmp_path, "letters", "--json")
+    assert "--yes" in str(deleted(tmp_path, "letters", "--json").exception)
+    shown = deleted(tmp_path, "letters", "--json", "--yes")
     assert json.loads(shown.output)["bytes"] == 1000 * len(KEPT)
     assert [path.name for path in folder.iterdir()] == ["run.msgpack"]
     assert len(list(other.iterdir())) == len(KEPT) + 1

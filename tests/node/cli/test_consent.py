@@ -134,7 +134,7 @@ def test_a_terminal_asks_once_before_new_data_enters(started, terminal, settings
     ("line", "environ"),
     [
         ("", {"MURMURA_DATA": "club.txt"}),
-        ("--data club.txt", {}),
+        ("--data club.txt --yes", {}),
         ("club.txt --yes", {}),
         (f"club.txt --config {SETTINGS}", {}),
         ("club.txt", {"MURMURA_JOIN": INVITE, "MURMURA_PRIVATE": "true"}),
@@ -166,8 +166,15 @@ def test_a_terminal_asks_once_about_files_added_to_a_known_path(started, added_d
     assert len(started) == 3
 
 
+def test_a_question_that_cannot_be_asked_stops_the_command(started, added_diary):
+    assert re.search(r"1 new file in \S+mine \(diary.txt\).*--yes", refusal(""), re.DOTALL)
+    assert "--yes" in refusal("--data club.txt")
+    assert len(started) == 1
+
+
 @pytest.mark.parametrize(
-    ("line", "can_ask"), [("", False), ("--yes", True), ("mine --run run.toml", True)]
+    ("line", "can_ask"),
+    [(f"--config {SETTINGS}", False), ("--yes", True), ("mine --run run.toml", True)],
 )
 def test_added_files_do_not_stop_a_service_or_an_explicit_command(
     started, added_diary, monkeypatch, line, can_ask
@@ -185,7 +192,7 @@ def test_nohup_is_not_a_service(monkeypatch):
 def test_data_of_one_run_does_not_follow_a_new_invite(started):
     new_run("--own-data")
     configure(data="diary.txt")
-    start("run.toml")
+    start("run.toml --yes")
     assert "diary.txt (from the settings file" in refusal(f"--join {INVITE}")
     configure()
     start(f"--join {INVITE}")

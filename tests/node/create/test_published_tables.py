@@ -64,6 +64,12 @@ class Reading:
         return [tuple(m.content for m in record.example.messages) for record in self.records]
 
 
+def refusal(path, **options):
+    with pytest.raises(ConfigError) as caught:
+        Reading(path, **options)
+    return str(caught.value)
+
+
 def advised(message, index=0):
     """Return the options of a command in a message, as a shell passes them on."""
     command = re.findall("`murmura new PATH ([^`]*)`", str(message))[index]
@@ -108,9 +114,10 @@ def test_every_dialect_gives_the_same_examples(tmp_path, seed):
     order = rng.choice([1, -1])
     for name, save in (DIALECTS if has_breaks else DIALECTS | ONE_LINE_DIALECTS).items():
         for header in ([], [HEADER]):
-            found = Reading(write(tmp_path / name, save([row[::order] for row in header + rows])))
+            path = write(tmp_path / name, save([row[::order] for row in header + rows]))
             may_be_document = not header and suffix_of(name) not in TABLE_SUFFIXES
-            assert (found.kind, len(found.warnings)) == (TaskKind.LABELS, may_be_document), name
+            found = Reading(path, **advised(refusal(path)) if may_be_document else {})
+            assert (found.kind, found.warnings) == (TaskKind.LABELS, []), name
             assert found.rows == rows, (name, header)
 
 
@@ -181,9 +188,8 @@ def test_columns_go_by_number_with_or_without_a_header(tmp_path, header):
 
 def test_a_label_may_end_at_a_space(tmp_path):
     rows = [(text, f"__label__{label}") for text, label in labelled(20)]
-    assert (
-        Reading(write(tmp_path / "mail.train", literal((r[::-1] for r in rows), " "))).rows == rows
-    )
+    path = write(tmp_path / "mail.train", literal((row[::-1] for row in rows), " "))
+    assert Reading(path, **advised(refusal(path))).rows == rows
 
 
 @pytest.mark.parametrize("line", ["Well, it is {}.", "\tIt is {}.", "Ann: It is {}.", "{} Go on."])
@@ -195,9 +201,9 @@ def test_regular_prose_is_no_table(tmp_path, line):
 
 def test_a_transcript_is_not_silently_taken_for_labels(tmp_path):
     text = literal((("Ann", "Bob")[n % 2], sentence(n)) for n in range(20))
-    found = Reading(path := write(tmp_path / "play.txt", text))
-    table, document = (Reading(path, **advised(*found.warnings, index)) for index in (0, 1))
-    assert (table.rows, table.warnings) == (found.rows, [])
+    advice = refusal(path := write(tmp_path / "play.txt", text))
+    table, document = (Reading(path, **advised(advice, index)) for index in (0, 1))
+    assert (table.rows, table.warnings) == (Reading(path, confirm=lambda _: True).rows, [])
     for each in (document, Reading(path, confirm=lambda _: False)):
         assert (each.records[0].example.text, each.warnings) == (text.rstrip(), [])
 
@@ -262,13 +268,12 @@ def test_a_question_of_one_word_is_part_of_the_prompt(tmp_path):
 @pytest.mark.parametrize("name", ["word", "-it's $(x)", "a`b", "a\x1bb"])
 def test_an_unused_column_gets_advice_that_works_when_pasted(tmp_path, name):
     rows = [{name: "xyz"[n % 3], "text": sentence(n), "label": n % 2} for n in range(20)]
-    found = Reading(path := write(tmp_path / "rows.jsonl", jsonl(*rows)))
-    (warning,) = found.warnings
-    added, kept = (Reading(path, **advised(warning, index)) for index in (0, 1))
+    advice = refusal(path := write(tmp_path / "rows.jsonl", jsonl(*rows)))
+    added, kept = (Reading(path, **advised(advice, index)) for index in (0, 1))
     assert (added.rows[0], added.warnings) == ((f"x\n\n{sentence(0)}", "0"), [])
     assert (kept.rows[0], kept.warnings) == ((sentence(0), "0"), [])
     assert Reading(path, confirm=lambda _: True).rows == added.rows
-    assert Reading(path, confirm=lambda _: False).rows == found.rows == kept.rows
+    assert Reading(path, confirm=lambda _: False).rows == kept.rows
 
 
 def test_a_column_that_the_first_guess_leaves_out_is_offered_as_the_answer(tmp_path):
@@ -281,10 +286,11 @@ def test_a_column_that_the_first_guess_leaves_out_is_offered_as_the_answer(tmp_p
     assert Reading(path, confirm=lambda question: "write 'Said'" in question).rows == pasted.rows
 
 
-def test_a_doubtful_table_in_a_text_file_is_warned_of(tmp_path):
+def test_a_doubtful_table_in_a_text_file_is_asked_about(tmp_path):
     rows = [(sentence(n), sentence(n + 50), f"Contributed as number {n}") for n in range(20)]
-    (warning,) = Reading(path := write(tmp_path / "pairs.txt", literal(rows))).warnings
-    assert Reading(path, **advised(warning)).rows == [row[:2] for row in rows]
+    advice = refusal(path := write(tmp_path / "pairs.txt", literal(rows)))
+    assert len(Reading(path, **advised(advice, 1)).records) == 1
+    assert Reading(path, **advised(advice)).rows == [row[:2] for row in rows]
 
 
 @pytest.mark.parametrize(

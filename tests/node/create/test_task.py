@@ -99,11 +99,11 @@ def test_a_translation_object_is_read_in_either_direction(tmp_path):
         ({"question": ASKED, "answer": "7", "case": LONG}, "--prompt-column=case"),
     ],
 )
-def test_a_doubtful_task_is_asked_about_or_else_warned_of(tmp_path, row, options):
-    usual, (warning,) = read(tmp_path, row)
-    assert warning.startswith("Warning: ")
-    assert options in warning
-    assert read(tmp_path, row, confirm=lambda _: False) == (usual, [])
+def test_a_doubtful_task_is_asked_about_or_else_refused(tmp_path, row, options):
+    with pytest.raises(ConfigError, match=f"{options}.* confirms that"):
+        read(tmp_path, row)
+    usual, said = read(tmp_path, row, confirm=lambda _: False)
+    assert not said
     chosen, said = read(tmp_path, row, confirm=lambda _: True)
     assert (len(chosen), said) == (2, [])
     assert chosen != usual
@@ -160,7 +160,7 @@ def test_eval_compares_the_accuracy_with_the_majority_class():
         {"post": ASKED, "first": TEXT, "second": OTHER, "score_A": (3, 9), "labels": (0, 1)},
     ],
 )
-def test_preferences_that_are_not_pairs_get_a_warning(tmp_path, row):
-    (warning,) = read(tmp_path, row)[1]
-    assert "suggests preferences" in warning
+def test_preferences_that_are_not_pairs_are_refused(tmp_path, row):
+    with pytest.raises(ConfigError, match="suggests preferences"):
+        read(tmp_path, row)
     assert not read(tmp_path, row, teach="skill")[1]

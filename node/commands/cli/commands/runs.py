@@ -11,8 +11,9 @@ from typing import Any
 import click
 
 from murmura.node.commands.cli.chosen_node import ChosenNode
+from murmura.node.commands.cli.deleting import confirm_deleting
 from murmura.node.commands.cli.options import json_option, node_options, print_json, print_note
-from murmura.node.errors import BusyError, NodeError, file_error
+from murmura.node.errors import BusyError, file_error
 from murmura.node.machine.control.client import running_status
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.catalogue import Entry, catalogue, versions_called
@@ -182,11 +183,8 @@ def _announce(title: str, size: int, lines: Sequence[str]) -> None:
 
 
 def _confirm(*, yes: bool) -> None:
-    try:
-        if not yes:
-            click.confirm("Delete this permanently?", abort=True, err=True)
-    except click.Abort as error:
-        raise NodeError("nothing was deleted", "--yes confirms without a question") from error
+    if not yes:
+        confirm_deleting("Delete this permanently?")
 
 
 def _report(sizes: Mapping[str, int], *, dry_run: bool, as_json: bool) -> None:

@@ -144,5 +144,5 @@ def _checked_run(effective: EffectiveSettings) -> str:
         )
     if config.private and effective.setting("private").is_typed:
         check_starting_options(effective, choice, ["--private"])
-    confirm_data(effective, choice, has_text=True, names_settings=False)
+    confirm_data(effective, choice, names_settings=False)
     return choice.title
