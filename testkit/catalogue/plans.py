@@ -14,6 +14,7 @@ from murmura.node.commands.create.fitting import NeedsStagesError
 from murmura.node.commands.create.founder import FounderMachine
 from murmura.node.commands.create.job_time import timed_hardware, whole_job_seconds
 from murmura.node.commands.create.planning import planned_draft
+from murmura.node.commands.create.stage_copies import SlowCopiesError
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast import cpu_speed
 from murmura.node.stored.forecast.cards import card_named
@@ -52,9 +53,10 @@ class Job:
         if not self.model:
             return replace(_NEW_MODEL, context=context)
         bits = (choices.base_bits or 16) if choices.rank else None
-        return spec_of(
+        spec = spec_of(
             CATALOGUE[self.model], bits=bits, is_split=bool(choices.stages), context=context
         )
+        return replace(spec, lora=spec.lora and replace(spec.lora, rank=choices.rank))
 
     def with_source(self, draft: Draft, layers: tuple[int, ...], say: Say) -> Draft:
         return draft
@@ -170,5 +172,9 @@ def plan(job: Job, machine: FounderMachine, **options: Any) -> Planned:
 
 @functools.cache
 def cell(job: str, machine: str) -> Planned:
-    """Return the default plan for keys of `JOBS` and `MACHINES`."""
-    return plan(JOBS[job], MACHINES[machine], **(_GROUP_OPTIONS if machine == GROUP else {}))
+    """Return the default plan for keys of `JOBS` and `MACHINES`, or else the advised one."""
+    options = _GROUP_OPTIONS if machine == GROUP else {}
+    try:
+        return plan(JOBS[job], MACHINES[machine], **options)
+    except SlowCopiesError as error:
+        return plan(JOBS[job], MACHINES[machine], **options, rank=error.rank)

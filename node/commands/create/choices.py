@@ -100,6 +100,7 @@ class Choices:
     """The members to size the run for, without waiting for them."""
     failover: float = 0.0
     """In minutes."""
+    no_copies: bool = False
 
     own_data: bool = False
     experts: bool = False

@@ -3,30 +3,27 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
 from typing import Final
 
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.findings import Findings
+from murmura.node.commands.create.stage_copies import with_copies
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.equivalents import with_best_activations
 from murmura.node.stored.forecast.packing import with_best_packing
 from murmura.node.stored.forecast.plan import plan_for, scaling_of
-from murmura.protocols.notes import Note, Say, Topic
-from murmura.protocols.pipeline.copies.rounds import AUDIT_MICROBATCHES, AUDIT_ROUNDS
+from murmura.protocols.notes import Say, Topic
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted, duration
 from murmura.swarm.gossip.timing import Pace
-from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.runtime.planning.tables import Commented, Table
 
 _METHOD_MEMBERS: Final = 4
 """Unless members are stated. Another value would change the run that a command creates."""
 _PUSHES_MIN: Final = 8
 _BATCHES_MAX: Final = 1 << 20
-_STORED_BYTES: Final = 2
 
 
 def adapted_to_link(draft: Draft, choices: Choices, found: Findings, say: Say) -> Draft:
@@ -42,8 +39,7 @@ def adapted_to_link(draft: Draft, choices: Choices, found: Findings, say: Say) -
                 )
             )
         draft = with_packing(draft, choices, found, say)
-        for line in _copies_advice(draft.run(), choices, found):
-            say(line)
+        draft = with_copies(draft, choices, found, say)
     elif choices.upload and choices.run_mode == "gossip":
         draft = with_interval(draft, choices, found, say)
     elif choices.upload and info_of(choices.run_mode).best_method:
@@ -180,43 +176,3 @@ def _packed(run: RunSpec, choices: Choices, found: Findings) -> RunSpec:
 def _has_slow_activations(run: RunSpec, choices: Choices, found: Findings) -> bool:
     hardware = choices.hardware(found.machine)
     return with_best_activations(run, hardware, choices.member_count(run)) != run
-
-
-def _copies_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[Note]:
-    """Say whether the link allows copies of a pipeline's stages, and what is at risk otherwise."""
-    if pipeline_of(run).copies:
-        yield Topic.MEMBERS.detail(
-            "Copies: members keep copies of all stages, so the run survives the loss of any one machine"
-        )
-        if found.has_weights and not run.model.published:
-            yield Topic.MEMBERS.summary(
-                "If this machine is lost, its replacement needs the base model: keep a copy elsewhere"
-            )
-        yield _audit_cost(run, has_weights=found.has_weights)
-    elif choices.members < 2 * choices.stages:
-        yield _single_host_warning(choices.stages, max(choices.stages, choices.members))
-
-
-def _audit_cost(run: RunSpec, *, has_weights: bool) -> Note:
-    pipeline = pipeline_of(run)
-    microbatches = min(AUDIT_MICROBATCHES, AUDIT_ROUNDS * pipeline.microbatches)
-    cost = f"about 1 in {microbatches} microbatches or fewer, on another member's CPU"
-    if has_weights and (stages := forecast(run)):
-        megabytes = max(1, _STORED_BYTES * max(stage.parameters for stage in stages) / 1e6)
-        cost += (
-            f", which downloads that stage's base weights (about {megabytes:,.0f} MB at 16 bits)"
-        )
-    return Topic.MEMBERS.detail(
-        f"Audits: each stage is recomputed for {cost}; `pipeline.audits = false` turns this off"
-    )
-
-
-def _single_host_warning(stages: int, machines: int) -> Note:
-    single = 2 * stages - machines
-    which = ", ".join(map(str, range(stages)))
-    some = "" if single == stages else f"{single} of "
-    return Topic.MEMBERS.warning(
-        f"the stages are too large to copy between members. With {machines} machines,"
-        f" {some}stages {which} will exist only once, and losing one machine loses the model."
-        f" Use {2 * stages} machines, tune adapters, or keep a copy with `murmura export PATH`"
-    )

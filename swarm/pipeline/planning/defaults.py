@@ -6,16 +6,16 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from murmura.protocols.pipeline.copies.pacing import LINK_SHARE
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.runtime.planning.estimates import ASSUMED_UPLOAD_BYTES_S
 from murmura.swarm.runtime.planning.sample_cost import mean_tokens
 from murmura.swarm.runtime.planning.tables import Commented, ModeTable, Table, Workload
 
-_ROUND_S_MAX: Final = 900.0
-"""A crash costs up to two rounds of copies."""
-_PARAMETER_BYTES: Final = 4
+WITHOUT_COPIES: Final[Table] = {
+    "copies": Commented("never", "only a stage's hosts have its weights"),
+    "upload_mbit_s": None,
+    "audits": None,
+}
 _PACKED_TOKENS_MAX: Final = 2048
 """In an average microbatch. An audit recomputes a whole one on a CPU."""
 
@@ -40,27 +40,23 @@ def _table(work: Workload) -> Table:
 
 
 def _copy_keys(work: Workload) -> Table:
-    """Members keep copies of the stages if those fit the link. Adapters have them by default."""
-    model = work.model
-    if model is None or work.stages == 1:
+    """Members keep copies of the stages. Adapters need no key for that."""
+    if work.model is None or work.stages == 1:
         return {}
     mbit_s = work.upload_bytes_s * 8 / 1e6
     keys = {
         "upload_mbit_s": Commented(mbit_s or None, "copies of the stages take a tenth of this"),
         "audits": Commented(True, "members check one another's stages, and undo faults"),
     }
-    if model.lora:
+    if work.model.lora:
         return keys
-    sent_bytes = _PARAMETER_BYTES * model.parameters * (work.stages - 1) / work.stages
-    if sent_bytes / (LINK_SHARE * (work.upload_bytes_s or ASSUMED_UPLOAD_BYTES_S)) > _ROUND_S_MAX:
-        return {}
     return keys | {"copies": Commented("always", "every member keeps a copy of every stage")}
 
 
 def prepare_failover(run: RunSpec) -> tuple[Table, str]:
     if pipeline_of(run).copies:
         return {}, "from their newest complete copy"
-    return {}, "only if they host every stage, because this model is too large for copies"
+    return {}, "only if they host every stage, because this run has no copies"
 
 
 def _compressed(run: RunSpec) -> RunSpec:

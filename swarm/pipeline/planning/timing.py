@@ -29,6 +29,8 @@ from murmura.swarm.runtime.planning.estimates import (
 _COMMIT_ROUND_TRIPS: Final = 2.5
 _COPY_BYTES_PER_PARAMETER: Final = 12
 """An exact copy has the parameter and AdamW's two moments."""
+_COMPACT_BYTES_PER_PARAMETER: Final = 4
+"""A copy that would take long has no more than the parameter."""
 
 
 def stage_costs(run: RunSpec) -> tuple[float, ...]:
@@ -92,16 +94,26 @@ def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: 
     )
 
 
+def copy_round_s(run: RunSpec, upload_bytes_s: float) -> float:
+    """Return the time in which a host uploads a copy of its stage, within its share of the link."""
+    return _COMPACT_BYTES_PER_PARAMETER * _copied_parameters(run) / (LINK_SHARE * upload_bytes_s)
+
+
 def _copied_bytes_s(run: RunSpec, nodes: int, step_s: float, upload_bytes_s: float) -> float:
     """Return the rate at which an average node uploads copies of its stage."""
-    pipeline = pipeline_of(run)
-    model = run.model.transformer
-    if model is None or not pipeline.copies or nodes == 1:
+    if not pipeline_of(run).copies or nodes == 1:
         return 0.0
-    trained = footprint.trained_parameters(model, footprint.whole(model))
-    round_bytes = _COPY_BYTES_PER_PARAMETER * trained * (pipeline.stages - 1) / pipeline.stages
     link_bytes_s = run.settings(PipelineSpec).link_bytes_per_s(upload_bytes_s) or upload_bytes_s
+    round_bytes = _COPY_BYTES_PER_PARAMETER * _copied_parameters(run)
     return min(round_bytes / max(INTERVAL_S, step_s), LINK_SHARE * link_bytes_s)
+
+
+def _copied_parameters(run: RunSpec) -> float:
+    if (model := run.model.transformer) is None:
+        return 0.0
+    stages = pipeline_of(run).stages
+    trained = footprint.trained_parameters(model, footprint.whole(model))
+    return trained * (stages - 1) / stages
 
 
 def _tensor_bytes(run: RunSpec) -> int:

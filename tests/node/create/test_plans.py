@@ -194,7 +194,7 @@ def test_join_forecasts_the_disk_as_train_does():
 
 
 def test_join_forecasts_the_disk_for_the_largest_download():
-    run = plan(FAQ, MACHINES["4090"], stages=3).run
+    run = plan(FAQ, MACHINES["4090"], stages=3, rank=16).run
     storage = Storage(10**9, checkpoint_bytes=0, download_bytes_max=3 * 10**9)
     needs = next(lending._costs(run, NodeConfig(), storage))
     assert needs.endswith("Download: 1.0 GB to 3.0 GB, and the data. Disk: about 3.0 GB.")
@@ -202,14 +202,13 @@ def test_join_forecasts_the_disk_for_the_largest_download():
 
 def test_a_pipeline_packs_as_many_rows_as_its_cards_and_links_repay():
     def rows(gpu, mbit_s):
-        planned = plan(
-            MIXTURE, MACHINES[gpu], stages=3, rank=16, base_bits=4, upload=mbit_s * 1e6 / 8
-        )
+        options = {"rank": 16, "base_bits": 4, "upload": mbit_s * 1e6 / 8, "no_copies": True}
+        planned = plan(MIXTURE, MACHINES[gpu], stages=3, **options)
         return pipeline_of(planned.run).samples
 
     assert 1 < rows("4090", 20) < rows("4090", 1000)
     assert rows("CPU", 1000) == 1
-    assert not plan(FAQ, MACHINES["4090"], stages=2).run.table.packed  # it rehearses
+    assert not plan(FAQ, MACHINES["4090"], stages=2, rank=16).run.table.packed  # it rehearses
 
 
 def home_pipeline(rows, mbit_s, **options):

@@ -191,28 +191,6 @@ def test_the_rate_for_facts_follows_the_batch_and_not_the_number_of_facts(tmp_pa
 
 
 @pytest.mark.parametrize(
-    ("flags", "warns"),
-    [
-        (["--upload", "0.001Mbit"], True),
-        (["--upload", "0.001Mbit", "--members", "4"], False),
-        (["--upload", "0.001Mbit", "--lora", "4"], False),
-        ([], False),
-    ],
-)
-def test_a_pipeline_without_replicas_or_copies_warns_of_losing_a_machine(
-    tmp_path, model, capsys, flags, warns
-):
-    data = write_rows(tmp_path / "faq.jsonl", faq(20))
-    assert (
-        cli(["new", str(data), "--model", str(model), "--stages", "2", "--no-owner", *flags]) == 0
-    )
-    printed = capsys.readouterr()
-    assert ("losing one machine loses the model" in printed.err) == warns
-    assert ("stages 0, 1 will exist only once" in printed.err) == warns
-    assert ('copies = "always"' in printed.out) == (not flags)
-
-
-@pytest.mark.parametrize(
     ("options", "rehearses"),
     [
         ({}, True),

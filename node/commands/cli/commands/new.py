@@ -237,6 +237,12 @@ from murmura.swarm.runtime.planning.tables import MEMBERS_MAX
     " this time, without `murmura resume --force`. Meant for spot machines.",
 )
 @click.option(
+    "--no-copies",
+    is_flag=True,
+    help="For a split model: keep no copies of the stages, and do not audit them. Losing a stage's"
+    " only host then loses the model.",
+)
+@click.option(
     "--own-data",
     cls=GroupedOption,
     heading="Each member's own data",
