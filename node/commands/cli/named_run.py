@@ -10,6 +10,7 @@ from murmura.node.commands.cli.options import print_note
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.stored.catalogue import catalogue, generated_files, is_run_name, versions_called
 from murmura.node.stored.run.last_run import NAMED, with_stored_run
+from murmura.node.stored.run.moved_files import follow_moves
 from murmura.node.stored.run_file.reading import written_pattern
 
 
@@ -36,6 +37,7 @@ def with_named_run(
     if start_over:
         raise click.UsageError("--start-over takes the data or a run file, not the name of a run")
     run_id = versions_called(catalogue(paths), name)[-1].run_id  # even if it is unfinished
+    follow_moves(paths, run_id)
     effective = with_stored_run(effective, run_id)
     if text and not effective.setting("data").is_typed:
         return effective.with_values(NAMED, data=""), text

@@ -13,6 +13,7 @@ from murmura.node.commands.evaluation.staged_model import StagedModel
 from murmura.node.commands.results.model_file import target_of
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.amendments.stored_run import stored_run
+from murmura.node.stored.run.moved_files import follow_moves
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.chat import ChatFormat
@@ -51,6 +52,7 @@ def run_of(export: Path, paths: Paths) -> RunSpec | None:
         run_id = RunID.from_text(str(about.get("run_id")))
     except ValueError:
         return None
+    follow_moves(paths, run_id)
     return stored_run(paths, run_id)
 
 

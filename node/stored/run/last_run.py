@@ -138,6 +138,14 @@ def last_data_of(paths: Paths, run: RunID) -> str:
     return last.data if last is not None else ""
 
 
+def keep_data_place(paths: Paths, run: RunID, place: Path) -> None:
+    """Record that a run's data has moved. If that fails, the next command finds it again."""
+    for file in (paths.last_run, paths.run_dir(run) / _SELECTION):
+        if (last := _read(file)) and last.run == bytes(run):
+            with suppress(NodeError):
+                _write(file, dataclasses.replace(last, data=str(place)))
+
+
 def was_started_from(paths: Paths, file: Path) -> bool:
     """Tell whether the last run was given by a run file at this path."""
     last = _read(paths.last_run)

@@ -39,8 +39,9 @@ def with_model_folder(run: RunSpec, chosen: str, folder: Path) -> RunSpec:
     is_located = bool(run.model.folder) or os.path.isdir(here)
     if run.model.lineage and is_located and _is_parent(chosen, Path(run.model.folder or here)):
         chosen = ""
-    place = chosen or run.model.folder or str(here)
-    place = str(folder_of(Path(place).expanduser()))
+    place = str(folder_of(Path(chosen or run.model.folder or here).expanduser()))
+    if not os.path.exists(place) and os.path.isdir(here):  # the link follows a rename
+        place = str(here)
     adapters = os.path.expanduser(run.model.adapters_file)
     adapters = adapters if os.path.isfile(adapters) else str(folder / ADAPTERS)
     return dataclasses.replace(run, model=run.model.located_at(place).with_adapters_at(adapters))
@@ -73,10 +74,10 @@ def remember_model_folder(run: RunSpec, folder: Path) -> None:
     """Link to the model's files, so that the next start finds them without a flag."""
     for name, place in ((MODEL, run.model.folder), (ADAPTERS, run.model.adapters_file)):
         if place:
-            _link(folder / name, Path(place).absolute())
+            link_file(folder / name, Path(place).absolute())
 
 
-def _link(here: Path, place: Path) -> None:
+def link_file(here: Path, place: Path) -> None:
     if place == here or (here.exists() and not here.is_symlink()):
         return
     try:

@@ -22,6 +22,7 @@ from murmura.swarm.inputs.model_files.folder import (
     read_json,
 )
 from murmura.swarm.inputs.model_files.formats import Format
+from murmura.swarm.inputs.model_files.moved import new_model_places
 
 _HASH: Final = "base_weights_sha256"
 """It omits the small files, of which other programs download only some."""
@@ -116,8 +117,8 @@ def _places(
 ) -> Iterator[Path | None]:
     if not is_hub_name(named):
         yield Path(named)
-        if _HASH in about:  # the two may have been moved together
-            yield adapters.absolute().parent / Path(named).name
+        if _HASH in about:  # it may have been renamed, or moved with the adapters
+            yield from new_model_places(Path(named).absolute(), [adapters.absolute().parent])
         return
     if commit := revision or recorded_revision(about):
         yield find_revision(named, commit)

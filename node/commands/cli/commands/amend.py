@@ -38,6 +38,7 @@ from murmura.node.stored.amendments.weights import Daemon, Rewind
 from murmura.node.stored.forecast.memory import check_fits
 from murmura.node.stored.members import known_members
 from murmura.node.stored.run.last_run import addressed_run
+from murmura.node.stored.run.moved_files import follow_moves
 from murmura.node.stored.run.participants import names_text, participants
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.node.stored.run_file.reading import read_run_file
@@ -218,6 +219,7 @@ def _store_of(paths: Paths) -> Store:
     run_id = addressed_run(paths)
     if run_id is None:
         raise ConfigError(f"there is no run in {paths.state_dir}", "`murmura run` starts one")
+    follow_moves(paths, run_id)
     folder = paths.run_dir(run_id)
     run = read_run_file(paths.kept_run(run_id))
     if not run.security.owner_key:

@@ -103,9 +103,11 @@ def selected_run(
     start_over: bool = False,
 ) -> tuple[EffectiveSettings, RunSpec | None]:
     """Complete the settings, and check them against their run file, if any. Raises NodeError."""
-    from murmura.node.stored.run.last_run import with_last_run
+    from murmura.node.stored.run.last_run import last_run_of, with_last_run
+    from murmura.node.stored.run.moved_files import follow_moves
     from murmura.node.stored.team.entering import is_team_run, with_team_run
 
+    follow_moves(effective.paths, last_run_of(effective.paths))
     effective = with_team_run(with_last_run(effective), is_restart=is_restart)
     if not effective.config.run:
         return effective, None
@@ -121,6 +123,7 @@ def selected_run(
 
     known = known_here(effective.config, effective.paths)
     run = read_run_file(Path(effective.config.run).expanduser(), known=known)
+    follow_moves(effective.paths, run.run_id)
     if not effective.config.join and is_file and not is_team_run(effective):
         effective = unless_edited(effective, run, start_over=start_over)
     reading_options(effective.config, run)
@@ -235,7 +238,7 @@ def command(
         starting = {"--private": flags.get("private"), "--start-over": start_over}
         check_starting_options(effective, choice, [flag for flag in starting if starting[flag]])
         if not yes:
-            confirm_data(effective, choice, has_text=bool(text), names_settings=bool(config_file))
+            confirm_data(effective, choice, names_settings=bool(config_file))
     launcher.launch(effective, new_epoch=new_epoch, job=job)
 
 

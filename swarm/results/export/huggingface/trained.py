@@ -31,16 +31,16 @@ class TrainedModel:
       parameters: All trained parameters, under their names in the run. May be lazy.
       original: Merge into the source directory's weights, even if training quantized them.
     Raises:
-      DataError: The parameters do not cover the whole model, or the adapters' base has changed.
+      DataError: The parameters do not cover the whole model, or the base has changed.
     """
 
     def __init__(
         self, model: HuggingFaceSpec, parameters: Mapping[str, Tensor], *, original: bool = False
     ) -> None:
-        if model.lora is not None:
+        folder = Path(model.folder)
+        if model.lora is not None or has_weights(folder, model.files):
             check_base(model)
         self._bits = model.base_bits if model.is_quantized and not original else None
-        folder = Path(model.folder)
         self._parameters = parameters
         self._keys = {key.removeprefix(PREFIX): key for key in parameters}
         self.network = skeleton(open_config(folder, tied=model.tied))
