@@ -67,6 +67,13 @@ class LostError(NodeError):
         )
 
 
+class UndeliveredError(NodeError):
+    """The run has finished, but others still need this node for its model."""
+
+    exit_code = exit_codes.TRY_AGAIN
+    retryable = True
+
+
 class BusyError(NodeError):
     """A required resource is in use, such as a port or another daemon's state directory."""
 

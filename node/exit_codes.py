@@ -22,7 +22,7 @@ UNAVAILABLE: Final = 69
 LOST: Final = 74
 """`run`: drained and exited, but could not save all state. A restart does not recover it."""
 TRY_AGAIN: Final = 75
-"""A temporary failure (port in use, another daemon still draining). A restart may help."""
+"""A temporary failure (port in use, another daemon still draining, an undelivered model). A restart may help."""
 NO_PERMISSION: Final = 77
 """A file or directory cannot be read or written, or is readable by too many users."""
 CONFIG: Final = 78

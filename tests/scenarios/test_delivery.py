@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from murmura.node import exit_codes
 from murmura.node.daemon.completion.receipts import DELIVERY
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.paths import default_state_dir
@@ -40,9 +41,9 @@ async def finish_without_owner(world, kind=SHORT, friends="b", flags=JOB):
     return owner, *others
 
 
-async def ends(world, *nodes):
+async def ends(world, *nodes, code=0):
     assert await world.within(300, lambda: not any(node.is_running for node in nodes))
-    assert [node.exit_code for node in nodes] == [0] * len(nodes), world.describe()
+    assert [node.exit_code for node in nodes] == [code] * len(nodes), world.describe()
     assert not world.errors
 
 
@@ -85,8 +86,8 @@ def test_an_unattended_member_gives_up_and_delivers_later_outside_its_hours():
         assert "checkpoint saved at step" in owner.daemon.stderr
         assert said(friend, "idle and online for 1 min 40 s")
         assert "[############] 24/24, paused: keeping" in friend.daemon.stdout
-        await ends(world, friend)
-        assert said(friend, "a (the run's owner) may lack the model")
+        await ends(world, friend, code=exit_codes.TRY_AGAIN)
+        assert "the model has not reached a (the run's owner)" in friend.daemon.stderr
 
         owner.layer_s *= 4
         owner.start()
@@ -128,7 +129,7 @@ def test_a_resting_member_stops_cleanly_and_writes_another_output():
     async def scenario(world):
         _, friend = await finish_without_owner(world)
         await friend.stop()
-        assert friend.exit_code == 0
+        assert friend.exit_code == exit_codes.TRY_AGAIN
         friend.start(friend.line.replace("b-result", "other"))
         await world.until(lambda: "Saved: other" in friend.daemon.stdout)
         assert model_hash(Path("other")) == model_hash(Path("b-result"))

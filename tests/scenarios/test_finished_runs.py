@@ -9,7 +9,9 @@ import pytest
 import trio
 from safetensors.torch import load_file
 
+from murmura.node import exit_codes
 from murmura.node.daemon.training.ending import Ending
+from murmura.node.daemon.training.service import TrainingService
 from murmura.node.stored.runs import stored_runs
 from murmura.swarm.pipeline.copies.transfer import Uploads
 from murmura.swarm.results.export.identity import model_hash
@@ -89,6 +91,28 @@ def test_the_host_of_one_stage_completes_its_job_alone_only_while_its_export_is_
         world.node("b").start()
         await world.until(lambda: owner.exit_code == 0)
         assert weights(path) == final
+
+    play(scenario)
+
+
+def test_a_host_whose_stage_another_member_still_needs_does_not_exit_with_0():
+    async def scenario(world):
+        flags = {
+            name: f"{job(world.node(name).files / 'model')} --finish-wait-s 20" for name in "ab"
+        }
+        owner, member = await short_run(world, WITHOUT_COPIES).start(**flags)
+        collect = TrainingService.collect
+
+        async def slow_on_member(self, path, **options):
+            if path.is_relative_to(member.files):
+                await trio.sleep_forever()
+            return await collect(self, path, **options)
+
+        with mock.patch.object(TrainingService, "collect", slow_on_member):
+            await world.until(lambda: not owner.is_running)
+        assert (owner.files / "model").exists()
+        assert owner.exit_code == exit_codes.TRY_AGAIN
+        assert "may still need this node's part of the model: b" in owner.daemon.stderr
 
     play(scenario)
 

@@ -101,8 +101,13 @@ class Delivery:
     @property
     def is_owed(self) -> bool:
         """Whether this node is to stay after the end of the run."""
+        return self.is_undelivered and not self._has_given_up
+
+    @property
+    def is_undelivered(self) -> bool:
+        """Whether the owner may lack a model that this node is to deliver."""
         config = self._machine.config
-        is_willing = config.deliver and (config.host or config.train) and not self._has_given_up
+        is_willing = config.deliver and (config.host or config.train)
         return is_willing and self._lacks_receipt and not self._has_moved_on()
 
     def load_for_export(self) -> None:
@@ -115,14 +120,14 @@ class Delivery:
         return run is not None and self._record.owes(revision_of(run))
 
     @property
-    def _owner(self) -> str:
+    def owner(self) -> str:
         owner = self._record.owner
         name = self._participation.names.known.get(owner) if owner else None
         return f"{name} (the run's owner)" if name else "the run's owner"
 
     @property
     def _reason(self) -> str:
-        return f"keeping the finished model for {self._owner}"
+        return f"keeping the finished model for {self.owner}"
 
     def _is_stored(self) -> bool:
         run = self._participation.run
@@ -188,7 +193,7 @@ class Delivery:
             limit = f"for {duration(self._patience_s)}, in case their node connects"
         log.info(
             "The model has not reached %s. This node stays idle and online %s.",
-            self._owner,
+            self.owner,
             limit,
             extra=DISPLAY,
         )
@@ -203,10 +208,10 @@ class Delivery:
             log.warning(
                 "%s may lack the model; to deliver it, start this node again when they are back,"
                 " or send them what `murmura export PATH` writes",
-                self._owner,
+                self.owner,
             )
         elif self._has_told:
-            log.info("The model has reached %s.", self._owner, extra=DISPLAY)
+            log.info("The model has reached %s.", self.owner, extra=DISPLAY)
 
     @DELIVERY.handler
     async def _answer(self, incoming: Incoming, receipt: Receipt) -> None:

@@ -51,6 +51,8 @@ class Completion:
     def __init__(self, participation: Participation) -> None:
         self._machine = participation.machine
         self._participation = participation
+        self.abandoned: list[str] = []
+        """The names of the members for which `wait` ran out of time."""
         self._is_collecting = False
         self._has_passed = False
         """Both barriers. This holds during the drain, when the mode no longer reports its end."""
@@ -113,8 +115,9 @@ class Completion:
         """
         while not await self._pass_barriers(collect):  # noqa: ASYNC110 - polls
             await trio.sleep(_POLL_S)
-        if awaited := self._barriers.awaited:
-            names = ", ".join(sorted(map(self._participation.names.name_of, awaited)))
+        self.abandoned = sorted(map(self._participation.names.name_of, self._barriers.awaited))
+        if self.abandoned:
+            names = ", ".join(self.abandoned)
             log.warning("no longer waiting for members that may lack the final model: %s", names)
         await self._wait_for_own_stage()
         self._has_passed = True
