@@ -18,7 +18,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.status.node import NodeStatus
 from murmura.swarm.runtime.state.inventory import StoredRun
-from murmura.swarm.training.answers.stored import read_scored
+from murmura.swarm.training.answers.stored import stored_overfitting
 
 
 def summarize(entry: Entry, status: NodeStatus | None = None) -> dict[str, Any]:
@@ -82,13 +82,15 @@ def _progress(stored: StoredRun, run: RunSpec) -> dict[str, Any]:
     is_at_end = step == run.training.steps and newest.phase_id == run.phase_id
     is_finished = is_at_end and (stored.final is not None or stored.standing(step).is_settled)
     state = "finished" if is_finished else "stopped"
-    scored = read_scored(stored.folder, run)
+    overfitting = stored_overfitting(stored.folder, run)
+    earlier = overfitting.result_step if is_finished else None
+    answers = overfitting.answers and overfitting.answers.at(earlier or step)
     return {
         "state": state if stored.history.diverged_at is None else "diverged",
         "step": step,
         "steps": newest.training.steps,
         "data_tokens": newest.data.pass_size(newest.model.context)[1] or None,
         "data_sha256": shared.sha256 if (shared := newest.data.shared_file) else None,
-        "validation_loss": _validation_loss(stored, step),
-        "answers": encode(scored.answers) if scored and is_finished else None,
+        "validation_loss": _validation_loss(stored, earlier or step),
+        "answers": encode(answers) if answers and is_finished else None,
     }

@@ -36,14 +36,24 @@ class Overfitting:
         """Not empty if an earlier model, trained or not, is better beyond the noise."""
         if (earlier := self._compared) is None:
             return self.history.warnings if self._has_rows else ()
-        advice = "`murmura export --best PATH` writes it"
+        advice = "that model is the run's result"
         return (f"the model is overfitting: {earlier_text(earlier)}; {advice}",) * earlier.is_better
 
     @property
     def better_step(self) -> int | None:
         """The step of a trained checkpoint to save instead of the final model."""
         rival = self._rival
-        return rival.step if rival and self.warnings else None
+        has_jumped = self._compared is None and bool(self.jump_problem)
+        return rival.step if rival and (self.warnings or has_jumped) else None
+
+    @property
+    def result_step(self) -> int | None:
+        """The step that commands take instead of the newest, once the run has ended or diverged."""
+        best = self.history.best
+        if self.history.diverged_at is not None and best and best.step > self.run.first_step:
+            return best.step if self._keeps_best else None
+        has_ended = self.history.loss_at(self.run.training.steps) is not None
+        return self.better_step if has_ended else None
 
     @property
     def finding(self) -> str:
@@ -68,8 +78,11 @@ class Overfitting:
 
     @property
     def _rival(self) -> Validation | None:
-        can_export = all(map(self.run.traits.has, (Feature.BEST_MODEL, Feature.SHARED_MODEL)))
-        return rival_of(self.run, self.history) if can_export else None
+        return rival_of(self.run, self.history) if self._keeps_best else None
+
+    @property
+    def _keeps_best(self) -> bool:
+        return all(map(self.run.traits.has, (Feature.BEST_MODEL, Feature.SHARED_MODEL)))
 
     @property
     def _compared(self) -> Earlier | None:

@@ -18,6 +18,7 @@ class Hub(HTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.private = None
         self.files = {}
+        self.titles = []
 
     def answer(self, path, body):
         match path.removeprefix("/api/").removeprefix(f"models/{REPO}"):
@@ -32,6 +33,9 @@ class Hub(HTTPServer):
                 return {"id": REPO, "private": self.private}
             case "/tree/main":
                 return [{"type": "file", "path": name, "size": 1, "oid": ""} for name in self.files]
+            case "/commits/main":
+                rest = {"id": "0" * 40, "authors": [], "date": "2025-01-01T00:00:00.000Z"}
+                return [rest | {"title": title, "message": ""} for title in reversed(self.titles)]
             case "/preupload/main":
                 how = {"uploadMode": "regular", "shouldIgnore": False}
                 return {"files": [file | how for file in json.loads(body)["files"]]}
@@ -42,7 +46,9 @@ class Hub(HTTPServer):
 
     def _commit(self, lines):
         for line in lines:
-            if line["key"] == "file":
+            if line["key"] == "header":
+                self.titles.append(line["value"]["summary"])
+            elif line["key"] == "file":
                 self.files[line["value"]["path"]] = base64.b64decode(line["value"]["content"])
             elif line["key"] == "deletedFile":
                 del self.files[line["value"]["path"]]

@@ -79,6 +79,8 @@ def test_an_overfitting_run_warns_and_keeps_its_best_model(tmp_path, capsys, mod
     assert (tmp_path / "offline").read_bytes() == (tmp_path / "live").read_bytes()
     assert measured_loss(tmp_path) == pytest.approx(best, abs=1e-4)
     assert export(tmp_path, *also) == 0
+    assert (tmp_path / "offline").read_bytes() == (tmp_path / "live").read_bytes()
+    assert export(tmp_path, "--last", *also) == 0
     assert ADVICE in capsys.readouterr().err
     assert cli(["checkpoints", "list", "--json", "--state-dir", str(tmp_path / "one")]) == 0
     listed = json.loads(capsys.readouterr().out)

@@ -118,6 +118,7 @@ def test_root_uses_every_command_and_leaves_only_the_users_files(machine):
     machine.ok("checkpoints", "verify")
     machine.ok("checkpoints", "export", "stored")
     machine.ok("export", machine.state / "inside")
+    assert machine.run("export", "root.key").returncode == exit_codes.CONFIG
     machine.ok("bench", top / "run.toml", "--seconds", "1")
     assert (home / "again.key").read_bytes() == (home / "root.key").read_bytes()
     for name in ("live", "live.contributions.json", "stored"):

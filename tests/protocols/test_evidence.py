@@ -2,6 +2,7 @@
 
 import math
 import random
+from dataclasses import replace
 from unittest import mock
 
 import pytest
@@ -95,3 +96,15 @@ def test_a_paired_comparison_overrules_the_curve(rows, after, has_fewer_right, s
 @pytest.mark.parametrize(("last", "rows", "is_jump"), [(1, 4, False), (1, 20, True), (9, 4, True)])
 def test_a_jump_on_a_few_rows_must_undo_all_training(last, rows, is_jump):
     assert bool(judged((5.0, 0.1, last), rows).jump_problem) == is_jump
+
+
+def test_the_result_is_the_model_from_before_a_jump_at_the_end():
+    assert judged((8.0, 3.0, 2.0, 7.0), 20).result_step == 2
+
+
+@pytest.mark.parametrize(("losses", "step"), [((8.0, 3.0, 2.0), 2), ((8.0, 9.0), None)])
+def test_the_result_of_a_diverged_run_is_its_best_trained_model(losses, step):
+    found = judged(losses, 20)
+    found.run.training.steps = 100
+    assert found.result_step is None
+    assert replace(found, history=replace(found.history, diverged_at=3)).result_step == step

@@ -1,4 +1,7 @@
-"""`murmura train` saves and scores an earlier checkpoint only if it is better beyond the noise."""
+"""A run's result is an earlier checkpoint only if that is better beyond the noise."""
+
+import json
+from pathlib import Path
 
 import pytest
 
@@ -6,6 +9,7 @@ from murmura.node.stored.exports.destination import exported_step
 from murmura.swarm.training.answers import general
 from murmura.swarm.training.answers.stored import stored_overfitting
 from testkit.swarm.data.corpus.runs import write_rows
+from testkit.world.exports import model_hash
 from testkit.world.kinds import KINDS, Kind, Run
 from testkit.world.world import play
 
@@ -15,8 +19,31 @@ STEPS = 24
 LETTERS = list("qzjxkvwy")
 
 
+async def assert_one_result(owner, path, spec, loss):
+    """Every command takes the model that `train` has saved, unless it is asked for the last."""
+    saved, step = model_hash(path), exported_step(path, spec)
+    for command in (f"export {path}", "export plain", "checkpoints export stored"):
+        await owner.output(command)
+        assert model_hash(Path(command.split()[-1])) == saved
+    await owner.output("export one.gguf")
+    assert exported_step(Path("one.gguf"), spec) == step
+    scored = json.loads(await owner.output("eval --no-before --json"))
+    assert scored["step"] == step
+    (row,) = json.loads(await owner.output("runs --json"))["runs"]
+    assert row["validation_loss"] == pytest.approx(loss, rel=0.03)
+    assert f"step {step}" in (await owner.murmura("chat --max-tokens 2", stdin="Hello\n")).stderr
+    await owner.output("export last --last")
+    assert exported_step(Path("last"), spec) == STEPS
+
+
 @pytest.mark.parametrize(
-    ("mode", "held_out"), [("collective", 6), ("gossip", 6), ("pipeline", 6), ("collective", 1)]
+    ("mode", "held_out"),
+    [
+        pytest.param("collective", 6, marks=pytest.mark.guard),
+        ("gossip", 6),
+        ("pipeline", 6),
+        ("collective", 1),
+    ],
 )
 def test_an_overfitted_skill_is_saved_at_its_best_step(monkeypatch, mode, held_out):
     def write_data(run, node):
@@ -59,6 +86,7 @@ def test_an_overfitted_skill_is_saved_at_its_best_step(monkeypatch, mode, held_o
         assert "this score is rough" in said
         assert "--best" not in said
         assert "held-out rows right" in (path / "README.md").read_text()
+        await assert_one_result(owner, path, spec, loss)
         owner.start()
         await world.until(lambda: owner.exit_code == 0)
         assert "has finished already" in owner.daemon.stdout

@@ -87,7 +87,9 @@ async def _marks_faulty_steps(group: Group, export: Path) -> bool:
     """The host's last step may have been repeated without it."""
     if not group.faulty_steps:
         return False
-    facts = json.loads(await group.owner.output(f"export {group.run.name} {export}-again --json"))
+    facts = json.loads(
+        await group.owner.output(f"export {group.run.name} {export}-again --last --json")
+    )
     marked = {step for first, last in facts["unchecked_steps"] for step in range(first, last + 1)}
     unmarked = group.faulty_steps - marked
     return unmarked != group.faulty_steps and unmarked <= {max(group.faulty_steps)}

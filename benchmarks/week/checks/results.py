@@ -61,9 +61,9 @@ class Results:
         self.exports.pop(node, None)
         life = (node.daemon, node.participation)
         path = node.files / f"export-{next(self._numbers)}"
-        command = await node.murmura(f"export {path}")
+        command = await node.murmura(f"export {path} --last")
         if lacks_base := command.code != 0 and "--no-merged" in command.stderr:
-            command = await node.murmura(f"export {path} --no-merged")
+            command = await node.murmura(f"export {path} --last --no-merged")
         if node.daemon is not life[0] or node.participation is not life[1]:
             return await self.export(node)  # it has restarted meanwhile
         self._findings.counts["exports"] += 1
@@ -147,7 +147,7 @@ class Results:
     async def check_earlier_run(self, node: Node, run: RunSpec, name: str = "") -> None:
         """A team's owner keeps the model of a run that the next one has followed."""
         path = node.files / f"export-{next(self._numbers)}"
-        command = await node.murmura(f"export {name or run.name} {path}")
+        command = await node.murmura(f"export {name or run.name} {path} --last")
         if command.code != 0 or _NOT_FINAL.search(command.stderr):
             self._findings.fail("failed_exports", f"{node} lacks the earlier model: {command}")
         else:
@@ -155,10 +155,10 @@ class Results:
             await record_models(self._group, run, path)
 
     def _has_saved_better(self, node: Node, run: RunSpec) -> bool:
-        """`train` and `join` may save an earlier checkpoint, if they have stored the evidence."""
+        """A job may save an earlier checkpoint, if it has stored the evidence."""
         step = stored_overfitting(folder_of(node, run), run).better_step
         path = self._group.job_export(node)
-        return node.verb != "run" and step is not None and exported_step(path, run) == step
+        return step is not None and exported_step(path, run) == step
 
     def _export_exemptions(self, node: Node, run: RunSpec) -> dict[Exemption, object]:
         if run.mode != "routed":

@@ -22,6 +22,11 @@ from murmura.node.errors import ConfigError, NodeError, PermissionRefusedError, 
 from murmura.node.machine.host.config import settings_pinned
 from murmura.node.machine.host.node_user import NodeUser, followed, owner_of
 from murmura.node.machine.host.paths import default_state_dir
+from murmura.node.stored.exports.destination import exported_run, occupation
+from murmura.node.stored.exports.replacing import FORCE_HINT, users_files
+from murmura.node.stored.history.model_card import credits_file
+from murmura.protocols.ids import RunID
+from murmura.swarm.results.export.seals import MODELFILE_SUFFIX
 from murmura.swarm.runtime.system.calls import flush
 
 _INPUTS: Final = ("key", "restore", "data", "run_file")
@@ -151,6 +156,9 @@ def _export(user: NodeUser, command: Callable[..., Any], params: dict[str, Any])
                 scratch.mkdir(mode=0o700)
                 result = command(**params | {"path": staged})
                 made = _open_export(stack, scratch, target.name)
+                run = exported_run(staged)
+            if not params.get("force"):
+                _check_replaceable(target, run)
             _deliver(stack, made, parent, target.name)
         except OSError as error:
             raise file_error(error, f"cannot export to {named}") from error
@@ -161,13 +169,22 @@ def _export(user: NodeUser, command: Callable[..., Any], params: dict[str, Any])
     return result
 
 
+def _check_replaceable(target: Path, run: RunID | None) -> None:
+    """Root renames and copies nothing in a directory that may be another user's, so it refuses."""
+    if problem := occupation(target, [run] if run else []):
+        raise ConfigError(problem, FORCE_HINT)
+    if file := next(users_files(target), None):
+        raise ConfigError(f"{file} is not as an export wrote it", FORCE_HINT)
+
+
 def _open_export(stack: ExitStack, scratch: Path, name: str) -> dict[Path, int]:
     """Open the export's files, by their relative paths. Nothing else that the user put there counts."""
     top = _open_folder(stack, scratch)
     if stat.S_ISDIR(os.lstat(name, dir_fd=top).st_mode):
         folder = _open_folder(stack, Path(name), top)
         return {Path(name, file): _open_file(stack, file, folder) for file in os.listdir(folder)}
-    side_files = {f"{name}.contributions.json"}.intersection(os.listdir(top))
+    beside = (credits_file(Path(name)), Path(name).with_suffix(MODELFILE_SUFFIX))
+    side_files = {file.name for file in beside}.intersection(os.listdir(top))
     return {Path(file): _open_file(stack, file, top) for file in (name, *side_files)}
 
 

@@ -8,7 +8,14 @@ from typing import TYPE_CHECKING
 import click
 
 from murmura.node.commands.cli.chosen_node import ChosenNode
-from murmura.node.commands.cli.options import F, FiniteRange, node_options, print_note, run_option
+from murmura.node.commands.cli.options import (
+    F,
+    FiniteRange,
+    last_option,
+    node_options,
+    print_note,
+    run_option,
+)
 from murmura.node.errors import NodeError
 from murmura.protocols.shown import shown
 
@@ -49,7 +56,8 @@ def model_options(function: F) -> F:
         help="For a running pipeline: a small model with the same vocabulary, as a directory or a"
         " Hub name. It guesses ahead on this machine, so that one trip yields several tokens.",
     )
-    return model(run_option(expert_option(draft(compute_options(node_options(function))))))
+    function = last_option(draft(compute_options(node_options(function))))
+    return model(run_option(expert_option(function)))
 
 
 def compute_options(function: F) -> F:
@@ -90,10 +98,13 @@ def load_source(
     trust_chat_template: bool,
     node: ChosenNode,
     draft: str | None = None,
+    last: bool = False,
 ) -> Source:
     """Open the model and describe it on stderr. Raises NodeError."""
     if model is not None and draft is not None:
         raise click.UsageError("--draft is for the stages of a running pipeline, not for an export")
+    if model is not None and last:
+        raise click.UsageError("--last is for a run, not for an export")
     settings = load_settings(node, device=device, threads=threads)
     from murmura.node.commands.results.source import open_source
 
@@ -103,6 +114,7 @@ def load_source(
         print_note,
         trust_template=trust_chat_template,
         expert=expert,
+        last=last,
     )
     if draft is not None:
         source = _drafted(source, draft, settings.config.device)

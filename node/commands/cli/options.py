@@ -100,6 +100,13 @@ def is_model_path(path: Path) -> bool:
     return has_config or path.suffix in (".safetensors", ".gguf", ".toml")
 
 
+last_option = click.option(
+    "--last",
+    is_flag=True,
+    help="Take the model of the run's last step, even if an earlier, better one is its result.",
+)
+
+
 def json_option(function: F) -> F:
     """Add --json: one object on stdout, nothing else there."""
     return click.option(

@@ -22,6 +22,7 @@ from murmura.node.commands.demo.screen import Screen, open_screen
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.paths import SOCKET_NAME_BYTES_MAX, temporary_root
+from murmura.node.stored.exports.destination import occupation
 from murmura.node.stored.forecast.memory import memory_free_bytes
 from murmura.swarm.runtime.system.readings import process_age_s
 
@@ -41,6 +42,9 @@ ATTACKED: Final = {
     "collective": "murmura.node.commands.demo.scenarios.collective.attacked",
 }
 MODEL_FILE: Final = "murmura-demo.safetensors"
+_KEPT: Final = ("run.toml", "*.log")
+_MARK: Final = ".murmura-demo"
+"""In the directory of `--keep`: a later demo may replace the files there."""
 
 
 def run(options: Options) -> int:
@@ -48,6 +52,7 @@ def run(options: Options) -> int:
     began_s = time.monotonic() - process_age_s()
     model = ((options.keep or Path.cwd()) / MODEL_FILE).absolute()
     _require_writable(model.parent, make=options.keep is not None)
+    check_paths(model, options.keep)
     check_machine(options, free_mb=memory_free_bytes(NodeConfig()) >> 20)
     scenario = importlib.import_module(_story(options))
     with _sigterm_as_interrupt(), _work_folder(options.keep) as folder:
@@ -100,12 +105,23 @@ def _work_folder(keep: Path | None) -> Iterator[Path]:
 
 def _keep(folder: Path, keep: Path) -> None:
     """Copy the run file, logs and journals, even after a failure, but not keys or sockets."""
-    for pattern in ("run.toml", "*.log", "**/log", "**/runs/*/records.msgpack"):
+    (keep / _MARK).touch()
+    for pattern in (*_KEPT, "**/log", "**/runs/*/records.msgpack"):
         for source in folder.glob(pattern):
             of_node, _, _ = str(source.relative_to(folder).parent).partition("runs")
             target = keep / of_node / source.name
             target.parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(source, target)
+
+
+def check_paths(model: Path, keep: Path | None) -> None:
+    """Raise NodeError if the demo would replace a file that no demo wrote."""
+    if problem := occupation(model, None):
+        raise NodeError(problem, "move it, or name another directory with --keep")
+    if keep is None or (keep / _MARK).exists():
+        return
+    if files := [file for pattern in _KEPT for file in keep.glob(pattern)]:
+        raise NodeError(f"the demo may replace {files[0]}", "name a new directory with --keep")
 
 
 def _require_writable(folder: Path, *, make: bool) -> None:

@@ -14,6 +14,8 @@ from murmura.node.errors import NodeError, file_error
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.machine.host.container import cores_available
 from murmura.node.modes import info_of
+from murmura.node.stored.run.last_run import addressed_run
+from murmura.node.stored.run.moved_files import require_base
 from murmura.node.stored.runs import amendments_of, last_spec
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID, RunID
@@ -23,17 +25,23 @@ from murmura.swarm.runtime.hosting.errors import DeviceError
 
 
 def open_result(
-    settings: EffectiveSettings, say: Callable[[str], None], also: Sequence[Path] = ()
+    settings: EffectiveSettings,
+    say: Callable[[str], None],
+    also: Sequence[Path] = (),
+    *,
+    last: bool = False,
 ) -> Result:
     """Return the result of the node's last run, without reading any weights. Raises NodeError.
 
     Args:
       say: shows progress and warnings.
       also: the state directories of other nodes, which may have further parts of the model.
+      last: take the model of the last step, even if an earlier one is better.
     """
+    require_base(settings.paths, addressed_run(settings.paths))
     spec = last_spec(settings.paths)
     if spec is None or not (hook := info_of(spec.mode).result):
-        return SharedModel(settings, say, also)
+        return SharedModel(settings, say, also, last)
     from murmura.node.stored.amendments.stored_run import stored_run  # loads cryptography
 
     folder = settings.paths.run_dir(spec.run_id)

@@ -18,6 +18,7 @@ from murmura.node.machine.control.client import open_control
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.stored.catalogue import with_stored_runs
 from murmura.node.stored.exports.options import check_options
+from murmura.node.stored.exports.result import earlier_result
 from murmura.node.stored.run.snapshot import snapshot_path
 from murmura.node.stored.runs import last_spec
 from murmura.swarm.mode_info import EXPORT_OPTIONS, FORMAT_OPTIONS, ExportOptions
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from murmura.swarm.inputs.inference.source import Source
 
 _SILENCE_S: Final = 60.0
+_LAST: Final = "--last takes the last step"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +37,7 @@ class SharedModel:
     settings: EffectiveSettings
     say: Callable[[str], None]
     also: Sequence[Path]
+    last: bool = False
 
     def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         if not options.get("personal"):
@@ -55,7 +58,8 @@ class SharedModel:
         from murmura.node.commands.results.stages import open_stages
 
         refuse_expert(expert)
-        if (stages := open_stages(self.settings.paths)) is not None:
+        is_newest = self.last or not earlier_result(self.settings.paths)  # which the stages hold
+        if is_newest and (stages := open_stages(self.settings.paths)) is not None:
             yield stages.source()
             return
         with snapshot_path(self.settings.paths) as snapshot:
@@ -64,6 +68,19 @@ class SharedModel:
             yield open_export(snapshot, self.settings.config.device).source()
 
     def _export_shared(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
+        """Write the run's result, unless the options name a model."""
+        is_named = self.last or options.keys() - {*FORMAT_OPTIONS, "force"}
+        if is_named or not (step := earlier_result(self.settings.paths)):
+            return self._export_named(path, options)
+        try:
+            facts = self._export_named(path, {**options, "best": True})
+        except NodeError as error:
+            reason = f"the run's result is the model of step {step:,}: {error.reason}"
+            raise NodeError(reason, "; ".join(filter(None, (error.hint, _LAST)))) from error
+        facts["warnings"].append(f"the run's result is the better model of step {step:,}; {_LAST}")
+        return facts
+
+    def _export_named(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         try:
             with open_control(self.settings.paths) as client:
                 request = {"path": str(path.absolute()), **options}

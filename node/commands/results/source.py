@@ -32,16 +32,18 @@ def open_source(
     *,
     trust_template: bool,
     expert: str = "",
+    last: bool = False,
 ) -> Source:
     """Open an export, or without a path the result of this node's run. Raises NodeError.
 
     Args:
       trust_template: execute the chat template even if it came from a run.
       expert: answers all prompts, in place of the router's choice.
+      last: see `open_result`.
     """
     with explained_errors("load", NodeError("there is not enough memory to load the model")):
         if path is None:
-            with open_result(settings, say).open_model(expert) as source:
+            with open_result(settings, say, last=last).open_model(expert) as source:
                 return _with_template(source, trust_template)
         export = open_export(path, settings.config.device, expert)
         trusted = trust_template or not is_from_run(path, settings.paths)

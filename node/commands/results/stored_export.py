@@ -52,14 +52,16 @@ def export_last_run(
     runs = [run for run in stored_runs(paths.state_dir, also) if run.run_id == last]
     runs = _without_outdated_devices(runs)
     is_guarded = step is None and not (best or force)
-    if is_guarded and runs and (collected := CollectedModel.find(runs[0])):
-        return _export_finished(path, runs, options, collected)
+    if step is None and not force and runs and (collected := CollectedModel.find(runs[0])):
+        is_last = collected.step >= collected.run.training.steps
+        if is_last != best:
+            return _export_finished(path, runs, options, collected, best=best)
     if not any(run.has_weights for run in runs):
         return None
     if is_guarded:
         record = next(run.final for run in runs if run.has_weights)
         recorded = record.sha256 if record else ""
-        options = replace(options, guard=guard_for(path, _only_run(runs), recorded))
+        options = replace(options, guard=guard_for(path, only_run(runs), recorded))
     # A host may have vanished after the last step, so that the run has to return to a copy.
     may_return = any(run.copies and run.final is None for run in runs)
     final = step is None and not may_return
@@ -73,15 +75,22 @@ def export_last_run(
 
 
 def _export_finished(
-    path: Path, runs: Sequence[StoredRun], options: ExportOptions, collected: CollectedModel
+    path: Path,
+    runs: Sequence[StoredRun],
+    options: ExportOptions,
+    collected: CollectedModel,
+    *,
+    best: bool,
 ) -> dict[str, Any]:
     """Prefer the checkpoints, which convert to any format, to a copy of an earlier export."""
     guard = guard_for(path, collected.run, collected.sha256, needs_final=True)
     try:
-        return export_runs(path, runs, replace(options, guard=guard), final=True)
+        return export_runs(
+            path, runs, replace(options, guard=None if best else guard), best=best, final=True
+        )
     except NodeError as error:
         if not collected.has_format_of(path, options):
-            hint = f"{collected.path} has the final model in another format"
+            hint = f"{collected.path} has this model in another format"
             raise NodeError(error.reason, "; ".join(filter(None, (hint, error.hint)))) from error
     return collected.copy_to(path) | {"warnings": [f"this is a copy of {collected.path}"]}
 
@@ -136,7 +145,7 @@ def export_runs(
 ) -> dict[str, Any]:
     """Export from directories of one run, of which the first is this node's."""
     runs = _without_outdated_devices(runs)
-    spec = _only_run(runs)
+    spec = only_run(runs)
     from murmura.node.stored.exports.best import export_best  # these load torch
     from murmura.node.stored.exports.checkpoints import export_checkpoints
 
@@ -234,7 +243,9 @@ def _without_outdated_devices(runs: Sequence[StoredRun]) -> list[StoredRun]:
     return [run for run in runs if not is_outdated(run.folder)]
 
 
-def _only_run(runs: Sequence[StoredRun]) -> RunSpec:
+def only_run(runs: Sequence[StoredRun]) -> RunSpec:
+    """Return the run whose weights these directories hold."""
+    runs = _without_outdated_devices(runs)
     stored = {run.run_id for run in runs if run.has_weights}
     # This node's copy of a run wins: it says where the base model is on this machine.
     specs = {r.run_id: r.spec for r in reversed(runs) if r.run_id in stored and r.spec is not None}

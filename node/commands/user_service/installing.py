@@ -42,6 +42,7 @@ def install(manager: Systemd | Launchd, effective: EffectiveSettings) -> None:
         manager.file: manager.definition(command, inherited),
     }
     effective.paths.prepare()
+    _is_ours(settings_file(), "move it away first")
     if _is_installed(manager):
         manager.stop()
     with exclusive(effective.paths.lock):  # fails if a node runs in a terminal
@@ -64,13 +65,15 @@ def uninstall(manager: Systemd | Launchd) -> bool:
 
 
 def _is_installed(manager: Systemd | Launchd) -> bool:
-    if not manager.file.exists():
+    return _is_ours(manager.file, "stop that service and remove the file first")
+
+
+def _is_ours(file: Path, hint: str) -> bool:
+    """Return whether the file exists. Raises ConfigError if someone else wrote it."""
+    if not file.exists():
         return False
-    if MARK.encode() not in manager.file.read_bytes():
-        raise ConfigError(
-            f"{manager.file} was not written by this command",
-            "stop that service and remove the file first",
-        )
+    if MARK.encode() not in file.read_bytes():
+        raise ConfigError(f"{file} was not written by this command", hint)
     return True
 
 

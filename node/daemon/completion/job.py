@@ -12,26 +12,26 @@ from typing import Final
 import trio
 
 from murmura.node.daemon.completion.delivery import Delivery
-from murmura.node.daemon.completion.earlier_export import set_aside
 from murmura.node.daemon.completion.service import Completion
 from murmura.node.daemon.participation.crediting import ask_members
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.service import TrainingService, training_of
-from murmura.node.errors import ConfigError, NodeError
+from murmura.node.errors import ConfigError, NodeError, UndeliveredError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.logs import DETAIL
 from murmura.node.modes import info_of
 from murmura.node.stored.exports.destination import (
     MODEL_FILE,
     check_destination,
+    default_destination,
     exported_run,
     exported_step,
     prepare_directory,
 )
+from murmura.node.stored.exports.replacing import set_aside
 from murmura.node.stored.run.versions import Version
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run import RunSpec
-from murmura.protocols.run.overfitting import Overfitting
 from murmura.swarm.training.answers.stored import stored_overfitting
 
 log = logging.getLogger(__name__)
@@ -52,28 +52,23 @@ class Job:
     is_directory: bool = False
     """`export` was typed with a final slash, which `check` resolves once the run is known."""
     exits: bool = False
-    saves_better: bool = False
-    """Export an earlier checkpoint if it is better than the final model beyond the noise."""
     other_versions: Sequence[Version] = ()
     """If `export` has the model of one of these, that is renamed once this run has finished."""
     on_done: Callable[[Participation, int | None], None] = lambda participation, step: None
-    """Called when the run has finished and any export is complete, with such a checkpoint's step."""
+    """Called when the run has finished and any export is complete, with the result's step if
+    that is not the last."""
     on_moved: Callable[[Path], None] = lambda path: None
     """Called with the new path of another version's model."""
     stored: str = field(default="", init=False)
     """Describes the checkpoint of a node that has stopped."""
     _is_done: bool = field(default=False, init=False)
     _failure: NodeError | None = field(default=None, init=False)
+    _undelivered: Callable[[], NodeError | None] = field(default=lambda: None, init=False)
 
     @classmethod
-    def as_typed(cls, export: str | None, *, exits: bool, saves_better: bool = False) -> Job:
+    def as_typed(cls, export: str | None, *, exits: bool) -> Job:
         path = None if export is None else Path(export).expanduser().absolute()
-        return cls(
-            export=path,
-            is_directory=(export or "").endswith("/"),
-            exits=exits,
-            saves_better=saves_better,
-        )
+        return cls(export=path, is_directory=(export or "").endswith("/"), exits=exits)
 
     def check(self, config: NodeConfig, run: RunSpec | None) -> None:
         """Raise NodeError if the export is bound to fail. A joining node lacks the run at first."""
@@ -101,18 +96,19 @@ class Job:
         """Tell whether the run in this directory has finished, and its result is at `export`."""
         if self.export is None or (step := exported_step(self.export, run)) is None:
             return False
-        overfitting = stored_overfitting(folder, run)
-        has_ended = overfitting.history.loss_at(run.training.steps) is not None
-        return step >= run.training.steps or (has_ended and step == overfitting.better_step)
+        return step >= run.training.steps or step == stored_overfitting(folder, run).result_step
 
     def keep_earlier_export(self, run: RunSpec) -> None:
-        """A run that was queued after the export neither replaces it nor fails because of it."""
+        """A run that was queued after the export is saved beside it, under its own name."""
         if self.export is None:
             return
-        earlier = exported_run(self.export) or exported_run(self.export / MODEL_FILE)
-        if earlier not in (None, run.run_id):
-            log.warning("%s keeps an earlier run's model; this run is not exported", self.export)
-            self.export = None
+        for path in (self.export, self.export / MODEL_FILE):
+            if exported_run(path) not in (None, run.run_id):
+                self.export = default_destination(run, folder=path.parent)
+                self.is_directory = False
+                log.info(
+                    "%s keeps an earlier run's model; this run's goes to %s", path, self.export
+                )
 
     async def run(
         self, participation: Participation, has_queue: Callable[[], bool] = lambda: False
@@ -128,6 +124,8 @@ class Job:
         completion = machine.services.find(Completion)
         assert completion is not None
         delivery = machine.services.find(Delivery)
+        if self.exits:
+            self._undelivered = partial(_undelivered, participation, completion, delivery)
         async with trio.open_nursery() as nursery:
             if delivery and delivery.has_rested:
                 nursery.start_soon(self._resume_delivery, participation, delivery)
@@ -153,6 +151,8 @@ class Job:
             what = f"{self.export} was written" if self.export else "the run had finished"
             hint = "; ".join(filter(None, (self.stored, "the same command resumes the run")))
             raise NodeError(f"stopped before {what}", hint)
+        if error := self._undelivered():
+            raise error
 
     async def _resume_delivery(self, participation: Participation, delivery: Delivery) -> None:
         """The job was done before the node began to rest, unless the command has another output."""
@@ -214,10 +214,8 @@ class Job:
         step = None
         try:
             await self._make_way(participation)
-            if self.export is not None and self.saves_better:
-                step = await _export_better(participation, self.export)
-            if self.export is not None and step is None:
-                await _export_patiently(participation, self.export)
+            if self.export is not None:
+                step = await _export_patiently(participation, self.export)
         except NodeError as error:  # members still get their time
             log.error("the export has failed: %s", error.reason)
             self._failure = error
@@ -249,28 +247,34 @@ class Job:
             await trio.sleep(_POLL_S)
 
 
+def _undelivered(
+    participation: Participation, completion: Completion, delivery: Delivery | None
+) -> NodeError | None:
+    """Return an error if this node's machine must not be released yet."""
+    again = "repeat this command while they are online"
+    if delivery and delivery.is_undelivered:
+        return UndeliveredError(
+            f"the model has not reached {delivery.owner}",
+            f"{again}, or send them what `murmura export PATH` writes; --no-deliver waives this",
+        )
+    run = participation.run
+    is_divided = len(info_of(run.mode).checkpoint_parts(run)) > 1
+    if completion.abandoned and is_divided and participation.machine.config.host:
+        names = ", ".join(completion.abandoned)
+        return UndeliveredError(
+            f"members may still need this node's part of the model: {names}",
+            f"{again}; --finish-wait-s gives them more time",
+        )
+    return None
+
+
 def _problem(participation: Participation) -> str:
     services = participation.machine.services.members
     errors = (service.last_error for service in services if not service.up)
     return next(filter(None, (*participation.progress().problems, *errors)), "")
 
 
-async def _export_better(participation: Participation, path: Path) -> int | None:
-    """Return the step that was written, or None if the final model is to be."""
-    history = participation.checkpoints.best.history
-    if not Overfitting(participation.run, history, participation.progress().answers).better_step:
-        return None
-    training = await _prepare_export(participation, path)
-    try:
-        facts = await training.export(path, {"best": True})
-    except NodeError as error:
-        log.warning("saving the final model instead of a better one: %s", error.reason)
-        return None
-    _log_export(path, facts["warnings"])
-    return int(facts["step"])
-
-
-async def _export_patiently(participation: Participation, path: Path) -> None:
+async def _export_patiently(participation: Participation, path: Path) -> int | None:
     """A stage or an expert may be moving between members. Raises NodeError."""
     for _ in range(_EXPORT_RETRIES):
         try:
@@ -278,22 +282,18 @@ async def _export_patiently(participation: Participation, path: Path) -> None:
         except NodeError as error:
             log.warning("retrying the export: %s", error.reason)
             await trio.sleep(_RETRY_S)
-    return await _export(participation, path)
+    return await _export(participation, path, may_take_last=True)
 
 
-async def _export(participation: Participation, path: Path) -> None:
-    training = await _prepare_export(participation, path)
-    _log_export(path, await training.collect(path))
-
-
-async def _prepare_export(participation: Participation, path: Path) -> TrainingService:
+async def _export(
+    participation: Participation, path: Path, *, may_take_last: bool = False
+) -> int | None:
+    """Return the result's step, if it is not the last."""
     training = await training_of(participation)
     await trio.to_thread.run_sync(check_destination, path, participation.local_run())
     await ask_members(participation)  # for the list of contributors
-    return training
-
-
-def _log_export(path: Path, warnings: list[str]) -> None:
+    step, warnings = await training.collect(path, may_take_last=may_take_last)
     for warning in warnings:
         log.warning("%s", warning)
     log.info("exported: %s", path, extra=DETAIL)
+    return step

@@ -24,14 +24,17 @@ from murmura.node.machine.host.heap import trim_above
 from murmura.node.machine.host.logs import NO_DISPLAY
 from murmura.node.services import Generating
 from murmura.node.stored.discarded import discarded_notice
+from murmura.node.stored.exports.destination import exported_step
 from murmura.node.stored.exports.options import (
     NEWEST_IS_BEST,
     best_model_advice,
     check_options,
+    export_failure,
     final_model_advice,
     lesser_model,
     no_best_model,
 )
+from murmura.node.stored.exports.replacing import keep_edits
 from murmura.node.stored.forecast.memory import (
     check_fits,
     forecasts,
@@ -413,16 +416,37 @@ class TrainingService:
     def final_sha256(self) -> str:
         return self._ending.sha256
 
-    async def collect(self, path: Path) -> list[str]:
-        """Write the final model unless it is there already, and return warnings. Raises NodeError."""
+    async def collect(
+        self, path: Path, *, may_take_last: bool = True
+    ) -> tuple[int | None, list[str]]:
+        """Write the run's result unless it is there already. Raises NodeError.
+
+        Returns its step, if that is not the last, and warnings.
+
+        Args:
+          may_take_last: if a better, earlier model cannot be read.
+        """
         self.expect_result(path)
         await self._ending.update()
+        run = self._participation.run
         if await self._ending.is_collected():
-            return []
+            step = await trio.to_thread.run_sync(exported_step, path, run)
+            return (step if step and step < run.training.steps else None), []
         sha256 = self._ending.sha256
-        facts = await self._export(path, {}, needs_final=True)
+        warnings = await trio.to_thread.run_sync(keep_edits, path)
+        history = self._participation.checkpoints.best.history
+        facts = None
+        if Overfitting(run, history, self.progress().answers).better_step:
+            try:
+                facts = await self._export(path, {"best": True})
+            except NodeError as error:
+                if not may_take_last:
+                    raise
+                warnings.append(f"saving the last model instead of a better one: {error.reason}")
+        step = facts["step"] if facts else None
+        facts = facts or await self._export(path, {}, needs_final=True)
         await self._ending.note_collected(path, sha256)
-        return list(facts.get("warnings", ()))
+        return step, [*warnings, *facts.get("warnings", ())]
 
     async def export(self, path: Path, options: Mapping[str, Any]) -> dict[str, Any]:
         """Write the model. Raises NodeError."""
@@ -513,10 +537,7 @@ class TrainingService:
         except DataError as error:
             raise NodeError(str(error)) from error
         except OSError as error:
-            # Use strerror, since the full message names an internal temporary file.
-            raise NodeError(
-                f"cannot write {path}: {error.strerror}", "name a path that this node may write"
-            ) from error
+            raise export_failure(path, error) from error
 
 
 async def training_of(participation: Participation) -> TrainingService:

@@ -15,7 +15,7 @@ import torch
 
 from murmura.node.errors import NodeError
 from murmura.node.modes import info_of
-from murmura.node.stored.exports.options import lesser_model
+from murmura.node.stored.exports.options import export_failure, lesser_model
 from murmura.protocols.export_guard import LesserModelError
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
@@ -128,7 +128,7 @@ def write_model(
     except (DataError, ExportError) as error:
         raise NodeError(str(error)) from error
     except OSError as error:
-        raise NodeError(f"cannot write {path}: {error.strerror}") from error
+        raise export_failure(path, error) from error
 
 
 def _candidates(

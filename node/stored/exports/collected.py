@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from murmura.node.errors import NodeError, file_error
-from murmura.node.stored.exports.destination import check_destination, fingerprint
+from murmura.node.stored.exports.destination import check_destination, exported_step, fingerprint
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.model_files.folder import is_gguf
 from murmura.swarm.mode_info import ExportOptions
@@ -25,6 +25,9 @@ class CollectedModel:
     path: Path
     run: RunSpec
     sha256: str
+    """Of the final model."""
+    step: int
+    """An earlier one than the last if that model is the run's result."""
 
     @classmethod
     def find(cls, stored: StoredRun) -> CollectedModel | None:
@@ -33,7 +36,10 @@ class CollectedModel:
         if not (stored.spec and record and record.export and record.export_path):
             return None
         path = Path(record.export_path)
-        return cls(path, stored.spec, record.sha256) if fingerprint(path) == record.export else None
+        if fingerprint(path) != record.export:
+            return None
+        step = exported_step(path, stored.spec) or stored.spec.training.steps
+        return cls(path, stored.spec, record.sha256, step)
 
     def has_format_of(self, path: Path, options: ExportOptions) -> bool:
         is_other_form = options.merge not in (None, self.run.model.merged)
@@ -56,4 +62,4 @@ class CollectedModel:
                 copy.replace(path)
         except OSError as error:
             raise file_error(error, f"cannot write {path}", "choose another path") from error
-        return export_facts(path, describe(self.run, self.run.training.steps), size)
+        return export_facts(path, describe(self.run, self.step), size)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import itertools
 import json
+import os
 import re
 import tempfile
 from collections.abc import Collection
@@ -18,6 +19,7 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.traits import Feature
 from murmura.swarm.inputs.model_files.folder import ABOUT, is_gguf, is_library
+from murmura.swarm.results.export.seals import STAGING
 
 MODEL_FILE: Final = "model.safetensors"
 _HEADER_BYTES_MAX: Final = 16 << 20
@@ -67,13 +69,16 @@ def file_stem(run_name: str) -> str:
     return "".join(c if c.isalnum() or c in "-_" else "-" for c in run_name).strip("-") or "model"
 
 
-def default_destination(run: RunSpec, versions: Collection[RunID] = ()) -> Path:
-    """Return the export of this run or its other versions in the working directory, or an unused name."""
+def default_destination(
+    run: RunSpec, versions: Collection[RunID] = (), folder: Path = Path()
+) -> Path:
+    """Return the export of this run or its other versions in the directory, or an unused name."""
     stem = file_stem(run.name) + ("-tuned" if run.model.directory else "")
     suffix = "" if run.model.directory else ".safetensors"
     names = (f"{stem}-{n}{suffix}" if n > 1 else stem + suffix for n in itertools.count(1))
     ours = {run.run_id, *versions}
-    return next(p for p in map(Path, names) if not p.exists() or exported_run(p) in ours)
+    paths = map(folder.joinpath, names)
+    return next(path for path in paths if not os.path.lexists(path) or exported_run(path) in ours)
 
 
 def prepare_directory(path: Path, run: RunSpec) -> Path:
@@ -103,20 +108,37 @@ def check_destination(path: Path, run: RunSpec | None, versions: Collection[RunI
         )
     try:
         tempfile.TemporaryFile(dir=path if path.is_dir() else path.parent).close()
-        is_taken = any(path.iterdir()) if path.is_dir() else path.exists()
     except OSError as error:
         raise file_error(error, f"cannot write {path}", "choose another path") from error
-    owner = exported_run(path)
-    if is_taken and owner is None:
-        raise ConfigError(f"{path} exists, and is not an export of this run", _ANOTHER)
+    if problem := occupation(path, (run.run_id, *versions) if run else None):
+        raise ConfigError(problem, _ANOTHER)
     if run is None:
         return
-    if owner not in (None, run.run_id, *versions):
-        raise ConfigError(f"{path} has the model of another run", _ANOTHER)
     if is_gguf(path) and not (run.model.directory and run.traits.has(Feature.SHARED_MODEL)):
         raise ConfigError("this run's result has no GGUF form", "choose a path without .gguf")
     if path.is_dir() and (is_gguf(path) or not run.model.directory):
         raise ConfigError(f"{path} is a directory, but this export is one file", _ANOTHER)
+    if path.is_file() and run.model.directory and not is_gguf(path):
+        raise ConfigError(f"{path} is a file, but this export is a directory", _ANOTHER)
+
+
+def occupation(path: Path, ours: Collection[RunID] | None) -> str:
+    """Say what an export to this path would destroy; empty if nothing. Raises NodeError.
+
+    Args:
+      ours: the runs whose export may be replaced; None if the run is not known yet.
+    """
+    if (owner := exported_run(path)) is not None:
+        is_ours = ours is None or owner in ours
+        return "" if is_ours else f"{path} has the model of another run, {owner.short}"
+    try:
+        if path.is_dir():
+            is_taken = any(file.name != STAGING for file in path.iterdir())
+        else:
+            is_taken = path.stat().st_size > 0 if path.is_file() else os.path.lexists(path)
+    except OSError as error:
+        raise file_error(error, f"cannot write {path}", "choose another path") from error
+    return f"{path} exists, and is not an export of this run" if is_taken else ""
 
 
 def _about(path: Path) -> Any:

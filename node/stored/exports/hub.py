@@ -4,18 +4,21 @@ from __future__ import annotations
 
 import glob
 import json
-from collections.abc import Iterator
+import re
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from murmura.node.errors import ConfigError, NodeError
+from murmura.protocols.ids import RunID
 from murmura.swarm.inputs.hub.errors import explained
 from murmura.swarm.inputs.model_files.folder import ABOUT, EXPERTS_INDEX, SMALL_FILES, read_json
 
 _EXPORTED: Final = (*SMALL_FILES, ABOUT, "model*.safetensors", "adapter_*")
 """Patterns of what an export may write, and `from_pretrained` could load in place of newer files."""
+_COMMIT_TITLE: Final = re.compile(r"Export step \S+ of run (\w{8})")
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +27,8 @@ class Repository:
 
     name: str
     public: bool
+    ours: Collection[RunID] | None
+    """The runs whose model may be replaced; None for any model."""
 
     def check(self) -> None:
         """Find a wrong name or token before the export, which may take minutes."""
@@ -34,7 +39,7 @@ class Repository:
             validate_repo_id(self.name)
             HfApi().whoami()
 
-    def push(self, folder: Path, message: str) -> str:
+    def push(self, folder: Path, step: int | None, run_id: str) -> str:
         """Commit all files of a temporary directory, and return the repository's URL."""
         with self._errors():
             from huggingface_hub import HfApi
@@ -42,14 +47,29 @@ class Repository:
             api = HfApi()
             url = api.create_repo(self.name, private=not self.public, exist_ok=True)
             self._check_visibility(is_private=bool(api.model_info(url.repo_id).private))
+            present = api.list_repo_files(url.repo_id)
+            if any(name.endswith(".safetensors") for name in present):
+                self._check_owner(commit.title for commit in api.list_repo_commits(url.repo_id))
             _forget_local_paths(folder)
             api.upload_folder(
                 repo_id=url.repo_id,
                 folder_path=folder,
-                commit_message=message,
-                delete_patterns=_stale(folder, api.list_repo_files(url.repo_id)),
+                commit_message=f"Export step {step} of run {run_id[:8]}",
+                delete_patterns=_stale(folder, present),
             )
             return str(url)
+
+    def _check_owner(self, titles: Iterable[str]) -> None:
+        """The commits are newest first."""
+        pushed = next(filter(None, map(_COMMIT_TITLE.fullmatch, titles)), None)
+        if self.ours is None or (
+            pushed and any(str(run).startswith(pushed[1]) for run in self.ours)
+        ):
+            return
+        raise ConfigError(
+            f"{self.name} has another model, so nothing was uploaded",
+            "name another repository, or add --force to replace that model",
+        )
 
     def _check_visibility(self, *, is_private: bool) -> None:
         if not (is_private or self.public):

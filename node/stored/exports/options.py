@@ -36,6 +36,15 @@ def lesser_model(path: Path, error: LesserModelError) -> ControlError:
     )
 
 
+def export_failure(path: Path, error: OSError) -> NodeError:
+    """Name a missing input, but none of the temporary files beside the path."""
+    if isinstance(error, FileNotFoundError) and error.filename and path.parent.is_dir():
+        return NodeError(f"cannot write {path}, because {error.filename} is missing")
+    return NodeError(
+        f"cannot write {path}: {error.strerror}", "name a path that this node may write"
+    )
+
+
 def no_best_model() -> NodeError:
     return NodeError(
         "this node has not retained a best model",

@@ -73,8 +73,13 @@ def stored_versions(paths: Paths) -> list[Version]:
     return sorted(filter(None, found), key=lambda version: version.turn)
 
 
-def other_versions(paths: Paths, run: RunSpec) -> list[Version]:
+def other_versions(paths: Paths, run: RunID) -> list[Version]:
     """Return the other versions of a run's job."""
-    if (own := read_version(paths.run_dir(run.run_id), run.run_id)) is None:
+    if (own := read_version(paths.run_dir(run), run)) is None:
         return []
     return [each for each in stored_versions(paths) if each.job == own.job and each != own]
+
+
+def job_runs(paths: Paths, run: RunID | None) -> list[RunID]:
+    """Return a run and the other versions of its job."""
+    return [run, *(version.run for version in other_versions(paths, run))] if run else []

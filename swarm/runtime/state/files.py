@@ -20,7 +20,7 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
 
     The file is unbuffered, so use `write_all`: a nearly full disk causes short writes.
     """
-    temporary = path.with_name(path.name + PARTIAL_SUFFIX)
+    temporary = path.with_name(f".murmura-{path.name}{PARTIAL_SUFFIX}")  # not a user's file
     try:
         with cast("BinaryIO", temporary.open("wb", buffering=0)) as file:
             yield file

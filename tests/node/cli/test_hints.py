@@ -36,6 +36,10 @@ SHOWN_BY = {
     "node/daemon/monitoring/brief.py": ["train"],
     "node/commands/cli/card_name.py": ["new", "train", "plan"],
     "node/commands/create/preferences.py": ["new", "train"],
+    "node/commands/create/stage_copies.py": ["new", "train"],
+    "node/commands/results/shared_model.py": ["export", "chat", "serve", "eval"],
+    "node/stored/exports/replacing.py": ["export", "checkpoints export"],
+    "node/commands/cli/deleting.py": ["runs rm", "runs prune", "checkpoints delete"],
     "swarm/whole_model/local_training.py": ["run", "train", "join"],
     "node/daemon/monitoring/": ["run"],
     "node/commands/cli/changed_run.py": ["amend"],  # it composes that command

@@ -54,6 +54,17 @@ def test_logs_and_journals_of_every_swarm_are_kept_by_node(tmp_path: Path) -> No
     for name in ("run.toml", "n1/log", "n1/runs/ab12/records.msgpack", "calm/n1/log", "n1/secret"):
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_text(name)
+    kept.mkdir()
     main._keep(folder, kept)
+    main.check_paths(kept / main.MODEL_FILE, kept)  # the next demo may replace them
+    (kept / main._MARK).unlink()
     found = {str(path.relative_to(kept)) for path in kept.rglob("*") if path.is_file()}
     assert found == {"run.toml", "n1/log", "n1/records.msgpack", "calm/n1/log"}
+
+
+@pytest.mark.parametrize("name", [main.MODEL_FILE, "run.toml", "mine.log"])
+def test_a_demo_replaces_no_file_of_the_user(tmp_path: Path, name: str) -> None:
+    (tmp_path / name).write_text("The only copy.")
+    with pytest.raises(NodeError, match=name):
+        main.run(Options(keep=tmp_path))
+    assert [file.read_text() for file in tmp_path.iterdir()] == ["The only copy."]

@@ -118,12 +118,13 @@ def test_an_unanswered_join_to_a_stored_run_counts_only_if_it_trains(home, steps
 
 
 @pytest.mark.parametrize("words", ["poems", "letters", "poems poems", "poems --force"])
-def test_export_warns_if_its_path_is_the_name_of_another_run(home, capsys, monkeypatch, words):
+def test_export_refuses_if_its_path_is_the_name_of_another_run(home, capsys, monkeypatch, words):
     store(home, "poems")
     store(home, "letters")
     monkeypatch.setattr("murmura.node.commands.cli.commands.export.export_result", lambda *_: {})
-    assert cli(["export", "--state-dir", str(home / "state"), *words.split()]) == exit_codes.OK
-    assert ("model of the run letters" in capsys.readouterr().err) == (words == "poems")
+    code = cli(["export", "--state-dir", str(home / "state"), *words.split()])
+    assert code == (exit_codes.USAGE if words == "poems" else exit_codes.OK)
+    assert ("model of letters" in capsys.readouterr().err) == (words == "poems")
 
 
 def test_a_running_or_restarting_run_is_never_deleted(home):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,7 @@ import click
 
 from murmura.node import exit_codes
 from murmura.node.commands.cli.chosen_node import ChosenNode
+from murmura.node.commands.cli.deleting import confirm_deleting
 from murmura.node.commands.cli.options import (
     json_option,
     node_options,
@@ -18,16 +20,19 @@ from murmura.node.commands.cli.options import (
     print_warnings,
 )
 from murmura.node.commands.cli.render import start_table
-from murmura.node.commands.results.stored_export import export_abandoned, export_runs
+from murmura.node.commands.results.stored_export import export_abandoned, export_runs, only_run
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.hints import EXPORTED_RUN, complete_hints
 from murmura.node.modes import info_of
 from murmura.node.stored.catalogue import Entry, catalogue, choose, handle_of
 from murmura.node.stored.checkpoints.judged import model_records
+from murmura.node.stored.exports.replacing import make_way
+from murmura.node.stored.exports.result import earlier_result
 from murmura.node.stored.removal import reserved
 from murmura.node.stored.run import model_store
 from murmura.node.stored.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders
+from murmura.node.stored.run.moved_files import require_base
 from murmura.node.stored.run.siblings import node_folders
 from murmura.node.stored.runs import stored_runs
 from murmura.protocols.run import StartSpec
@@ -64,7 +69,7 @@ also_option = click.option(
     help="State directory of another node of the run, for the parts that it holds. Repeatable.",
 )
 best_option = click.option(
-    "--best", is_flag=True, help="Write the model with the lowest validation loss, not the newest."
+    "--best", is_flag=True, help="Write the model with the lowest validation loss."
 )
 dtype_option = click.option(
     "--dtype",
@@ -259,9 +264,10 @@ def verify_command(*, name: str, as_json: bool, node: ChosenNode) -> int:
     "--step",
     type=click.IntRange(0),
     metavar="N",
-    help="The step to export. [default: the newest complete and intact one]",
+    help="The step to export. [default: a finished run's result, or the newest intact step]",
 )
 @click.option("--abandoned", is_flag=True, help="Write a model that this node had to leave behind.")
+@click.option("--force", is_flag=True, help="Replace a file that this run did not write.")
 @best_option
 @merged_option
 @original_option
@@ -275,6 +281,7 @@ def export_command(
     run_id: str,
     step: int | None,
     abandoned: bool,
+    force: bool,
     best: bool,
     merged: bool | None,
     original: bool,
@@ -292,6 +299,10 @@ def export_command(
     if run_id and runs:
         EXPORTED_RUN.set(handle_of(node.paths(), runs[0].run_id))
     options = ExportOptions(merge=chosen_merge(path, merged, original=original), dtype=dtype or "")
+    exported = only_run(runs)
+    require_base(node.paths(), exported.run_id)
+    if not force:
+        make_way(path, node.paths(), exported.run_id, print_note)
     left = {c.manifest.version for run in runs for c in run.abandoned}
     if abandoned:
         facts = export_abandoned(path, runs, options, step)
@@ -301,6 +312,8 @@ def export_command(
             f"`murmura checkpoints export PATH --abandoned --step {step}` writes it",
         )
     else:
+        paths = replace(node.paths(), named_run=exported.run_id)
+        best = best or (step is None and earlier_result(paths) is not None)
         facts = export_runs(path, runs, options, step=step, best=best)
     print_warnings(facts)
     if as_json:
@@ -326,8 +339,8 @@ def delete_command(*, run: str, yes: bool, as_json: bool, node: ChosenNode) -> N
         folders = node_folders(chosen.folder)
         size = checkpoint_bytes(chosen.folder) + sum(map(model_store.unshared_bytes, folders))
         text = f"the checkpoints of {chosen.title}: {size_text(size)}"
-        if not (yes or as_json):
-            click.confirm(f"delete {text}?", abort=True)
+        if not yes:
+            confirm_deleting(f"Delete {text}?")
         for path in checkpoint_folders(chosen.folder):
             shutil.rmtree(path)
         for folder in folders:

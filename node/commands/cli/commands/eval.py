@@ -19,6 +19,7 @@ from murmura.node.commands.cli.options import (
     dataset_options,
     is_model_path,
     json_option,
+    last_option,
     node_options,
     print_json,
     print_note,
@@ -31,6 +32,7 @@ from murmura.node.commands.results.stored_export import export_file, export_last
 from murmura.node.errors import ConfigError, NodeError
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.machine.host.paths import Paths
+from murmura.node.stored.exports.result import earlier_result
 from murmura.node.stored.run.snapshot import snapshot_path
 from murmura.node.stored.runs import state_dir_of
 from murmura.protocols.run.data import LocalFiles
@@ -94,6 +96,7 @@ def _is_data(word: str, params: dict[str, Any]) -> bool:
 @click.option(
     "--best", is_flag=True, help="Take this node's model with the lowest validation loss."
 )
+@last_option
 @click.option(
     "--before/--no-before",
     default=True,
@@ -131,6 +134,7 @@ def command(
     data: str | None,
     step: int | None,
     best: bool,
+    last: bool,
     lists: bool,
     as_json: bool,
     **options: Any,
@@ -146,8 +150,8 @@ def command(
     An answer is right if it has the expected words, the names and values of a short statement, or
     the final number; see `murmura help evaluation`.
     """
-    if sum((model is not None, step is not None, best)) > 1:
-        raise click.UsageError("pass only one of MODEL, --step and --best")
+    if sum((model is not None, step is not None, best, last)) > 1:
+        raise click.UsageError("pass only one of MODEL, --step, --best and --last")
     is_run_file = model is not None and model.endswith(".toml")
     if lists and (data is not None or not (model is None or is_run_file)):
         raise click.UsageError("--list takes a run file, or no argument for this node's run")
@@ -185,9 +189,10 @@ def command(
         )
         display = Display(_say, _progress)
         is_newest = model is None and step is None and not (best or request.expert)
+        is_newest = is_newest and (last or not earlier_result(settings.paths))
         result = evaluate_stages(settings.paths, request, display) if is_newest else None
         if result is None:
-            with _export(model, settings, step=step, best=best) as export:
+            with _export(model, settings, step=step, best=best, last=last) as export:
                 result = evaluate(export, settings.paths, request, display)
     if as_json:
         print_json({"schema_version": 1, **result})
@@ -223,7 +228,7 @@ def _files(data: str | None, options: dict[str, Any]) -> LocalFiles | None:
 
 @contextmanager
 def _export(
-    model: str | None, settings: EffectiveSettings, *, step: int | None, best: bool
+    model: str | None, settings: EffectiveSettings, *, step: int | None, best: bool, last: bool
 ) -> Iterator[Path]:
     """Yield MODEL as an export, which is temporary for a checkpoint or a run. Raises NodeError."""
     named = None if model is None else Path(model_on_disk(model)).expanduser()
@@ -235,7 +240,7 @@ def _export(
         if named is not None:
             print_warnings(export_file(path, named, paths.state_dir))
         elif step is None:
-            result = open_result(settings, print_note)
+            result = open_result(settings, print_note, last=last)
             print_warnings(export_result(result, path, {"best": True} if best else {}))
         elif facts := export_last_run(path, paths, step=step):
             print_warnings(facts)

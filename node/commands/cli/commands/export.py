@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +20,7 @@ from murmura.node.commands.cli.commands.checkpoints import (
 from murmura.node.commands.cli.options import (
     F,
     json_option,
+    last_option,
     node_options,
     print_json,
     print_note,
@@ -29,17 +29,19 @@ from murmura.node.commands.cli.options import (
 )
 from murmura.node.commands.cli.render import start_table
 from murmura.node.commands.results.opening import export_result, open_result
-from murmura.node.errors import ControlError, NodeError
+from murmura.node.errors import ControlError
 from murmura.node.machine.host.hints import EXPORTED_RUN
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.catalogue import catalogue, handle_of
-from murmura.node.stored.exports.destination import exported_run, prepare_directory
+from murmura.node.stored.exports.destination import prepare_directory
 from murmura.node.stored.exports.hub import Repository
 from murmura.node.stored.exports.options import LESSER_MODEL
+from murmura.node.stored.exports.replacing import make_way
 from murmura.node.stored.run.last_run import addressed_run
+from murmura.node.stored.run.moved_files import follow_moves
 from murmura.node.stored.run.snapshot import snapshot_path
+from murmura.node.stored.run.versions import job_runs
 from murmura.node.stored.runs import last_spec
-from murmura.protocols.shown import shown
 from murmura.swarm.results.export.result import Result
 
 
@@ -72,8 +74,8 @@ def _arguments(function: F) -> F:
 @click.option(
     "--force",
     is_flag=True,
-    help="Replace the export of another run or a more complete one, or write a model that differs"
-    " from the recorded final one.",
+    help="Replace a file that this run did not write or a more complete export, or write a model"
+    " that differs from the recorded final one.",
 )
 @click.option(
     "--checkpoint",
@@ -100,7 +102,15 @@ def _arguments(function: F) -> F:
     metavar="N",
     help="For routed experts: merge those with the nearest keys until N are left.",
 )
+@click.option(
+    "--model",
+    "base",
+    default="",
+    metavar="DIR",
+    help="Where the run's base model is now, if it has moved. The run remembers it.",
+)
 @best_option
+@last_option
 @merged_option
 @original_option
 @dtype_option
@@ -120,7 +130,9 @@ def command(
     personal: bool,
     expert: str,
     merge_to: int | None,
+    base: str,
     best: bool,
+    last: bool,
     merged: bool | None,
     original: bool,
     dtype: str | None,
@@ -138,10 +150,11 @@ def command(
 
     A running node gathers stages or experts from its peers. If it cannot, or is paused or stopped,
     the model is read from this node's disk, and the command fails if parts are on other machines.
-    The model of a finished run is verified against its recorded hash.
+    The result of a finished run is its last model, which is verified against its recorded hash, or
+    an earlier one that is better beyond the noise.
     """
-    if best and consensus:
-        raise click.UsageError("--best and --consensus cannot be combined")
+    if best and (consensus or last):
+        raise click.UsageError(f"--best and --{'last' if last else 'consensus'} cannot be combined")
     flags = {
         "checkpoint": checkpoint,
         "consensus": consensus,
@@ -162,15 +175,19 @@ def command(
     paths = settings.paths
     if paths.named_run:
         EXPORTED_RUN.set(handle_of(paths, paths.named_run))
-    result = open_result(settings, print_note, folders)
+    follow_moves(paths, addressed_run(paths), base)
+    result = open_result(settings, print_note, folders, last=last)
     if path is None:
-        answer = _push(result, options, Repository(str(push).strip(), public), paths, force=force)
+        ours = None if force else job_runs(paths, addressed_run(paths))
+        repository = Repository(str(push).strip(), public, ours)
+        answer = _push(result, options, repository, paths, force=force)
     else:
         if is_directory and (run := last_spec(paths)):
             path = prepare_directory(path, run)
         if not force:
-            _confirm_run(path, paths)
-            _confirm_replacing(path, paths)
+            _refuse_run_name(path, paths)
+        if not force and (run_id := addressed_run(paths)):
+            make_way(path, paths, run_id, print_note)
         answer = _export(result, path, options, force=force)
     print_warnings(answer)
     start = answer.pop("start", None)
@@ -208,39 +225,24 @@ def _push(
         path = scratch.with_name("model.safetensors")
         facts = _export(result, path, options, force=force)
         print_warnings(facts)
-        message = f"Export step {facts['step']} of run {facts['run_id'][:8]}"
-        url = repository.push(path if path.is_dir() else path.parent, message)
+        url = repository.push(
+            path if path.is_dir() else path.parent, facts["step"], facts["run_id"]
+        )
     return facts | {"path": None, "url": url}
 
 
-def _confirm_run(path: Path, paths: Paths) -> None:
-    """A single argument is PATH, even if it is also the name of another run."""
+def _refuse_run_name(path: Path, paths: Paths) -> None:
+    """A single argument is PATH, so the name of another run is probably a mistake."""
     entries = [entry for entry in catalogue(paths) if entry.is_called(str(path))]
     if not paths.named_run and any(e.name != str(path) == e.versioned_name for e in entries):
         raise click.UsageError(f"the version {path} needs a PATH: `murmura export RUN PATH`")
     named = [entry.run_id for entry in entries]
     if paths.named_run or not named or (last := addressed_run(paths)) is None or last in named:
         return
-    print_note(
-        f"warning: this writes the model of the run {handle_of(paths, last)} to the path {path};"
-        f" for the run {handle_of(paths, named[0])}, use `murmura export RUN PATH`"
+    raise click.UsageError(
+        f"{path} names a run, but would be the path for the model of {handle_of(paths, last)}:"
+        " name both, as in `murmura export RUN PATH`"
     )
-    if sys.stdin.isatty() and sys.stderr.isatty():
-        click.confirm("Continue?", abort=True, err=True)
-
-
-def _confirm_replacing(path: Path, paths: Paths) -> None:
-    """Scripts that name no run have always replaced the file, so they only get a warning."""
-    other = exported_run(path)
-    if other is None or other == addressed_run(paths):
-        return
-    what = f"{path} has the model of another run, {handle_of(paths, other)}"
-    if sys.stdin.isatty() and sys.stderr.isatty():
-        click.confirm(f"{shown(what)}. Replace it?", abort=True, err=True)
-    elif paths.named_run:
-        raise NodeError(what, "choose another path, or add --force")
-    else:
-        print_note(f"warning: {what}, which this export replaces")
 
 
 def _fact(key: str, value: Any) -> str:

@@ -36,6 +36,7 @@ from murmura.node.machine.lifecycle.hub_limits import startup_meter
 from murmura.node.stored.run.last_flags import restored_flags
 from murmura.node.stored.run.last_run import UNCONFIRMED, with_last_start
 from murmura.node.stored.run.membership import read_invite
+from murmura.node.stored.run.moved_files import follow_moves
 from murmura.node.stored.team.entering import with_team_run
 from murmura.protocols.invite import PREFIX, is_invite
 from murmura.protocols.shown import shown
@@ -96,7 +97,7 @@ def command(
         effective = defaulting(effective, deliver=True)
     screen = Screen(may_redraw=not is_log_wanted(effective))
     launcher = Launcher.current()
-    job = Job.as_typed(output, exits=not stay, saves_better=True)
+    job = Job.as_typed(output, exits=not stay)
     if output:
         effective = implying(effective, follow=False)
         job.check(effective.config, None)
@@ -142,7 +143,7 @@ def _agreed(
     choice = choice_of(effective, None)
     assert choice is not None
     if not yes:
-        confirm_data(effective, choice, has_text=False, names_settings=False)
+        confirm_data(effective, choice, names_settings=False)
     if choice.spec is None:  # this node may have entered the team at a later run
         later = choice_of(with_team_run(effective, is_restart=True), None)
         choice = later if later and later.spec else choice
@@ -151,6 +152,7 @@ def _agreed(
     resumes = choice.spec is not None and not unconfirmed.exists()
     effective = settled_for_guest(effective, asks=offer.asks and not resumes)
     if resumes:
+        follow_moves(effective.paths, choice.run_id)
         effective = with_last_start(effective, choice.run_id)
         flags = restored_flags(effective)
         screen.say(shown(f"Resuming the run {choice.title}{flags and f', with {flags}'}."))

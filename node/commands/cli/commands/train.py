@@ -44,6 +44,7 @@ from murmura.node.machine.host.screen import Screen
 from murmura.node.machine.lifecycle.hub_limits import startup_meter
 from murmura.node.stored.exports.destination import default_destination
 from murmura.node.stored.run.versions import other_versions
+from murmura.node.stored.run_file.file_places import remember_model_folder
 from murmura.node.stored.team.entering import is_team_run
 from murmura.protocols.invite import is_invite
 from murmura.protocols.notes import Level, Note
@@ -150,9 +151,11 @@ def command(
     effective, run = selected_run(effective, is_restart=is_restart)
     assert run is not None
     is_decided = decision is not None and decision.version.run == run.run_id
-    others = decision.others if decision and is_decided else other_versions(effective.paths, run)
+    others = (
+        decision.others if decision and is_decided else other_versions(effective.paths, run.run_id)
+    )
     output = output or str(default_destination(run, [version.run for version in others]))
-    job = Job.as_typed(output, exits=not stay, saves_better=True)
+    job = Job.as_typed(output, exits=not stay)
     job.other_versions = others
     if is_team_run(effective):
         job.keep_earlier_export(run)
@@ -161,6 +164,7 @@ def command(
         _carry_out(decision, effective.paths, screen)
         stored = None if effective.config.new_swarm else Stored.of(effective.paths, run.run_id)
         if stored and not stay and job.is_exported(stored.run, effective.paths.run_dir(run.run_id)):
+            remember_model_folder(run, effective.paths.run_dir(run.run_id))
             screen.say(f"The run {shown(run.name)} has finished already.")
             screen.say(*map(complete_hints, usage_lines(run, job.export)))
             return

@@ -15,7 +15,6 @@ from murmura.swarm.inputs.data.chat.probes import ANSWER, SYSTEM, USER
 from murmura.swarm.inputs.inference.model import Renderer
 from murmura.swarm.inputs.inference.sampling import Sampling
 
-SUFFIX: Final = ".Modelfile"
 _SAMPLING: Final = ("temperature", "top_k", "top_p", "min_p")
 _TEMPLATE: Final = """\
 {{- $previous := "start" }}

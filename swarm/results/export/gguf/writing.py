@@ -21,11 +21,12 @@ from murmura.swarm.inputs.model_files.folder import end_tokens, folder_of
 from murmura.swarm.inputs.model_files.offline import offline
 from murmura.swarm.inputs.tokenizers.loading import load_tokenizer, open_tokenizer, start_tokens
 from murmura.swarm.results.export.gguf.architecture import Architecture
-from murmura.swarm.results.export.gguf.modelfile import SUFFIX, modelfile_of
+from murmura.swarm.results.export.gguf.modelfile import modelfile_of
 from murmura.swarm.results.export.gguf.vocabulary import add_special_tokens, add_vocabulary
 from murmura.swarm.results.export.huggingface.precision import converted
 from murmura.swarm.results.export.huggingface.saving import default_dtype, trained_format
 from murmura.swarm.results.export.huggingface.trained import TrainedModel
+from murmura.swarm.results.export.seals import MODELFILE_SUFFIX, sealed
 from murmura.swarm.runtime.state.files import replacing, write_all
 
 _TENSOR_TYPES: Final = {"float32": "F32", "float16": "F16", "bfloat16": "BF16"}
@@ -61,8 +62,9 @@ def save_gguf(
         _write(
             Path(file.name), writer, architecture, trained, dtype or default_dtype(model, run.data)
         )
-    with replacing(path.with_suffix(SUFFIX)) as file:
-        write_all(file, _modelfile(path, Path(model.folder), run).encode(errors="surrogateescape"))
+    text = _modelfile(path, Path(model.folder), run).encode(errors="surrogateescape")
+    with replacing(path.with_suffix(MODELFILE_SUFFIX)) as file:
+        write_all(file, sealed(text))
     return path.stat().st_size
 
 

@@ -58,8 +58,9 @@ from murmura.swarm.results.export.huggingface.composite import as_published
 from murmura.swarm.results.export.huggingface.config import export_config
 from murmura.swarm.results.export.huggingface.extras import ExtraTensors
 from murmura.swarm.results.export.huggingface.precision import check_dtype, converted, stored_dtype
-from murmura.swarm.results.export.huggingface.shards import STAGING, write_shards
+from murmura.swarm.results.export.huggingface.shards import write_shards
 from murmura.swarm.results.export.huggingface.trained import TrainedModel
+from murmura.swarm.results.export.seals import SEALS, STAGING, seals_of
 from murmura.swarm.runtime.state.files import replacing, write_all
 
 log = logging.getLogger(__name__)
@@ -144,6 +145,7 @@ def save_folder(
         settings.pop("_from_model_config", None)
         _write_json(file, settings | stops)
     _write_templates(source, path, template)
+    _write_json(path / ABOUT, told | {SEALS: seals_of(path)})
     return sum(file.stat().st_size for file in path.iterdir() if file.is_file())
 
 

@@ -17,12 +17,11 @@ from murmura.swarm.results.export.huggingface.composite import WithEncoders
 from murmura.swarm.results.export.huggingface.extras import ExtraTensors
 from murmura.swarm.results.export.huggingface.precision import converted
 from murmura.swarm.results.export.huggingface.trained import TrainedModel
+from murmura.swarm.results.export.seals import STAGING
 from murmura.swarm.runtime.state.files import replacing
 from murmura.swarm.runtime.state.tensor_file import write_safetensors
 from murmura.swarm.runtime.tensors.wire import spec_of
 
-STAGING: Final = ".murmura-export"
-"""Holds the new shards until all are written, so a failed export keeps the previous one."""
 _SHARD_BYTES: Final = 5 * 10**9
 
 
