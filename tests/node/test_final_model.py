@@ -175,6 +175,8 @@ def test_a_final_model_adopted_after_a_partition_replaces_the_stored_one(tmp_pat
 
     for name in ("one", "two"):
         play(tmp_path, functools.partial(alone, name))
+    ones, twos = sorted(tmp_path.glob("*/runs/*/key"))
+    twos.write_bytes(ones.read_bytes())  # as if one had invited two before the partition
     play(tmp_path, together)
     for name in ("one", "two"):
         assert export(tmp_path, node=name) == 0

@@ -142,7 +142,7 @@ def test_a_damaged_file_is_named_and_its_repair_is_noticed(tmp_path, sharded, mo
     monkeypatch.setattr(directory, "sha256_of", lambda file: read.append(file) or sha256_of(file))
 
     async def script(world):
-        founder = await start(world, **sharded)
+        founder = await start(world, **sharded, private=False)  # so it serves no shards
         member = await join(world, founder)
         member.transfers.data_place = str(copy)
         exchange = shard_exchange(member.transfers, member.run.data)
