@@ -46,7 +46,7 @@ def test_a_run_on_own_data_is_extended_and_rewound(tmp_path_factory):
 def test_a_late_member_needs_no_text_of_an_amended_run(tmp_path_factory):
     folder = tmp_path_factory.mktemp("l")
     with daemons() as started:
-        owner, _ = found(folder, started)
+        owner, _ = found(folder, started, "--public")  # so the text is not shared
         finished(started, 0)
         (folder / "text.txt").write_text(" ".join(map(str, range(3000))))
         amend(owner, "--steps", "+8", "--data", str(folder / "text.txt"))
