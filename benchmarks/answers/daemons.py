@@ -51,6 +51,6 @@ def tune(folder: Path, datasets: Sequence[Path], *options: str) -> Tuned:
             nodes[-1].wait_ready()
         status, *_ = [finish(node) for node in nodes]
         seconds = time.monotonic() - started_s
-        took_best = any("--best" in warning for warning in status["warnings"])
-        murmura(states[0], "export", folder / "tuned", *["--best"] * took_best)
+        exported = json.loads(murmura(states[0], "export", folder / "tuned", "--json"))
+        took_best = exported["step"] < status["step"]
     return Tuned(folder / "tuned", states[0], status, took_best, seconds)

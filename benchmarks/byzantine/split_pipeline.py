@@ -139,7 +139,7 @@ async def _scenario(case: Case, inputs: Inputs, export: Path, world: World) -> C
         await world.until(lambda: not watch.has_ended() and offered in str(owner.progress.problems))
         await owner.output(offered)
     await world.until(watch.has_ended, 5000)
-    await nodes[0].output(f"export {export} --merged")
+    await nodes[0].output(f"export {export} --merged --last")
     assert not world.errors, world.errors
     sections = list(map(section, nodes))
     case.honest_blamed = len(watch.blamed) + sum(s["members_found_false"] for s in sections)

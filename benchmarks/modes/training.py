@@ -93,7 +93,7 @@ def finish(nodes: Sequence[LocalNode]) -> Result:
     reports = wait(nodes, lambda status: status.get("finished"))
     exports = [node.paths.state_dir.with_suffix(".export") for node in nodes]
     for node, path in zip(nodes, exports, strict=True):
-        run_command(node, "export", path)
+        run_command(node, "export", path, "--last")
     return Result(exports, reports)
 
 
