@@ -90,12 +90,16 @@ def test_an_earlier_invite_leads_to_the_teams_present_run_with_consent(kind):
     async def scenario(world):
         (owner,) = await Run(world, KINDS["gossip"]).start(a="")
         invite = await owner.invite()
+        undecided, lender = world.node("b"), world.node("c")
+        if kind != "collective":  # the next run has other files
+            await owner.output(
+                f"amend --allowlist --allow {undecided.peer_id} --allow {lender.peer_id}"
+            )
         second = Run(world, KINDS[kind], "second")
         await second.write(owner)
         await owner.output(f"team add {second.file} --now")
         await world.until(lambda: owner.run and owner.run.name == "second")
 
-        undecided, lender = world.node("b"), world.node("c")
         undecided.verb = lender.verb = "join"
         undecided.start(invite)
         await world.until(lambda: undecided.exit_code == exit_codes.CONFIG, 60)
