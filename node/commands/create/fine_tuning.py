@@ -46,6 +46,10 @@ _MICROBATCHES_PER_HOST_MIN: Final = 2
 _LORA_RATE: Final = 2e-3
 _FULL_RATE: Final = 1e-4
 """For `_RATE_STEPS` with 6 layers of width 768; benchmarks/README.md has the sweeps."""
+_NARROW_WIDTH: Final = 512
+"""A narrower model needs higher rates, because fewer weights add up in each output."""
+_NARROWNESS_MAX: Final = 4.0
+"""The rate for all weights then approaches that of pretraining."""
 _LORA_RATE_MIN: Final = 2e-4
 _PREFERENCE_RATE_MIN: Final = 5e-6
 """Not measured here: the Alignment Handbook's rates for Zephyr 7B at rank 16."""
@@ -209,6 +213,6 @@ def _rate(model: HuggingFaceSpec, steps: int, batch: int, teach: Goal) -> float:
     else:
         by_run = max(0.25, min(1.0, math.sqrt(_RATE_STEPS / steps)))
     by_depth = min(1.0, math.sqrt(6 / model.layers))
-    return (
-        (_LORA_RATE * by_depth if model.lora else _FULL_RATE) * min(1.0, 768 / model.width) * by_run
-    )
+    narrowness = min(_NARROWNESS_MAX, max(1.0, _NARROW_WIDTH / model.width))
+    base = _LORA_RATE * by_depth * narrowness if model.lora else _FULL_RATE * narrowness**2
+    return base * min(1.0, 768 / model.width) * by_run

@@ -29,7 +29,7 @@ from murmura.node.stored.status_view.figures import ProgressFigures
 from murmura.node.stored.status_view.notices import further_text
 from murmura.node.stored.status_view.view import StatusView
 from murmura.protocols.addresses import is_loopback, is_open
-from murmura.protocols.answers import Answers, answers_text, earlier_text
+from murmura.protocols.answers import Answers, Score, answers_text, earlier_text
 from murmura.protocols.evidence import ROWS_MIN
 from murmura.protocols.invite import Invite
 from murmura.protocols.lifecycle import LifecycleState
@@ -42,6 +42,7 @@ log = logging.getLogger(__name__)
 
 _REDRAW_S: Final = 1.0
 _BAR_CELLS: Final = 12
+_RATE_STEP: Final = 4
 _ABOVE_LOADING: Final = ("training", LifecycleState.DRAINING, LifecycleState.PAUSED)
 
 
@@ -128,7 +129,10 @@ class Brief:
             )
         elif run.has_conversations:
             yield f"Score: no answer was checked here; `{evaluate}` counts the right ones"
-        if answers and answers.general and answers.general.has_fallen:
+        if answers and (score := _unlearned(answers, run)):
+            remedy = _remedy(score, run) if self.invites else ""
+            yield f"The model has learned little from the examples.{remedy}"
+        elif answers and answers.general and answers.general.has_fallen:
             yield f"Tuning has cost general knowledge.{_protection(run) if self.invites else ''}"
 
     def _greeting(self, participation: Participation) -> Iterator[str]:
@@ -235,6 +239,31 @@ def _score_lines(answers: Answers, run: RunSpec, model: str) -> Iterator[str]:
         )
     elif (score := unseen or answers.taught) and score.asked < score.rows:
         yield f"`murmura eval {model}--limit 0` asks all rows."
+
+
+def _unlearned(answers: Answers, run: RunSpec) -> Score | None:
+    """Return the score that shows a failure. A skill may be hard, so any gain in it counts."""
+    score = answers.taught if run.teaches_facts else answers.held_out or answers.taught
+    if score is None or answers.pairs or 2 * score.right >= score.asked:
+        return None
+    if run.teaches_facts:
+        return score
+    if score.kind == "free-form":
+        has_failed = score.loss and score.asked >= ROWS_MIN and not score.loss.has_fallen
+    else:
+        has_failed = score.right <= (score.right_before or 0) and 2 * score.undecided < score.asked
+    return score if has_failed else None
+
+
+def _remedy(score: Score, run: RunSpec) -> str:
+    """A loss that has risen shows that the rate was too high."""
+    rate = run.optimizer.lr
+    if score.loss and score.loss.has_risen:
+        return f" Repeat this command with `--learning-rate {rate / _RATE_STEP:.1g}`."
+    longer = (
+        f", or with `--epochs {2 * math.ceil(passes)}`" if (passes := run.training.passes) else ""
+    )
+    return f" Repeat this command with `--learning-rate {rate * _RATE_STEP:.1g}`{longer}."
 
 
 def _protection(run: RunSpec) -> str:

@@ -8,6 +8,7 @@ import pytest
 from murmura.node.daemon.monitoring.brief import Brief, possible_joiners
 from murmura.node.stored.status_view.figures import ProgressFigures
 from murmura.protocols.answers import Answers, GeneralScore, Score
+from murmura.protocols.evidence import LossChange
 from murmura.protocols.ids import RunID
 from murmura.protocols.invite import Invite
 from murmura.protocols.run.overfitting import Overfitting
@@ -15,11 +16,14 @@ from murmura.protocols.validation import ValidationHistory
 from testkit.fakes.signer import SeededSigner
 
 
-def closing(*, lost=0, rows=20, invites=True, rehearsal=False):
-    run = mock.Mock(teaches_facts=False, teaches_preferences=False)
+def closing(*, lost=0, rows=20, invites=True, rehearsal=False, facts=None, skill=None):
+    run = mock.Mock(teaches_facts=bool(facts), teaches_preferences=False)
+    run.training.passes = 20
     run.name, run.objective.has_reference, run.optimizer.lr = "first", rehearsal, 3e-3
     general = GeneralScore(20, 15, 15 - lost, lost)
-    answers = Answers(9, Score(2, 2, 99), Score(20, 18, rows, right_before=1), general)
+    answers = Answers(
+        9, facts or Score(2, 2, 99), skill or Score(20, 18, rows, right_before=1), general
+    )
     brief = Brief(screen=None, greets=True, invites=invites, export=Path.cwd() / "tuned")
     figures = mock.Mock(ProgressFigures, validation_loss=None, loss=None)
     return list(brief.result_lines(figures, Overfitting(run, ValidationHistory(), answers)))
@@ -37,6 +41,25 @@ def test_advice_suits_the_command_that_was_typed():
     assert "`--rehearse`" in closing(lost=9)[-1]
     assert "`--learning-rate 0.001`" in closing(lost=9, rehearsal=True)[-1]
     assert closing(lost=9, invites=False)[-1] == "Tuning has cost general knowledge."
+
+
+@pytest.mark.parametrize(
+    ("scores", "advice"),
+    [
+        ({"facts": Score(12, 0, 12)}, "`--learning-rate 0.01`, or with `--epochs 40`."),
+        ({"facts": Score(12, 0, 12, loss=LossChange(2, 9, 1))}, "`--learning-rate 0.0008`."),
+        ({"facts": Score(12, 0, 12), "invites": False}, "from the examples."),
+        ({"facts": Score(12, 6, 12)}, ""),
+        ({"skill": Score(20, 4, 20, right_before=4)}, "`--epochs 40`."),
+        ({"skill": Score(20, 6, 20, right_before=1)}, ""),
+        ({"skill": Score(20, 0, 20, loss=LossChange(2, 2, 1), kind="free-form")}, "`--epochs 40`."),
+        ({"skill": Score(20, 0, 20, loss=LossChange(3, 1, 1), kind="free-form")}, ""),
+    ],
+)
+def test_a_run_that_has_not_learned_says_what_to_try(scores, advice):
+    last = closing(**scores)[-1]
+    assert last.startswith("The model has learned little") == bool(advice)
+    assert last.endswith(advice)
 
 
 @pytest.mark.parametrize(
