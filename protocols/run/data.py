@@ -68,6 +68,11 @@ class DataSettings(KindSettings):
         return self.chat
 
     @property
+    def has_labels(self) -> bool:
+        """Whether the run itself states that the answers are labels."""
+        return False
+
+    @property
     def has_roles(self) -> bool:
         """Whether the trained text marks who speaks, so that the model can be used in a chat."""
         return self.chat is not None and self.chat.template != "bare"
@@ -278,6 +283,10 @@ class ExamplesSpec(DocumentsSpec):
 
     def pass_size(self, context: int) -> tuple[float, int]:
         return self.training_sequences, self.training_tokens
+
+    @property
+    def has_labels(self) -> bool:
+        return bool(self.columns.labels)
 
 
 HUB_NAME: Final = re.compile(r"\w[\w.-]{0,95}/\w[\w.-]{0,95}", re.ASCII)

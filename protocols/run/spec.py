@@ -233,6 +233,12 @@ class RunSpec(_Common):
         return self.training.teach == "facts"
 
     @property
+    def is_greedy(self) -> bool:
+        """Whether its result gives the likeliest answer by default, instead of sampling one."""
+        has_right_answers = self.training.greedy or self.teaches_facts or self.data.has_labels
+        return self.has_conversations and has_right_answers
+
+    @property
     def teaches_preferences(self) -> bool:
         return self.training.teach == "preferences"
 

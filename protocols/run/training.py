@@ -55,7 +55,7 @@ class RehearsalSpec:
 class TrainingSpec:
     """Batch size, length of the run and evaluation."""
 
-    ADDED: ClassVar[tuple[str, ...]] = ("tokens", "passes", "teach", "rehearsal", "beta")
+    ADDED: ClassVar[tuple[str, ...]] = ("tokens", "passes", "teach", "rehearsal", "beta", "greedy")
 
     batch: Annotated[int, Range(1, 1 << 24)] = 32
     """Samples or sequences per optimizer step: global in a pipeline or with a `recipe`,
@@ -82,6 +82,10 @@ class TrainingSpec:
     """Without it, nothing is rehearsed."""
     beta: Annotated[float, Range(0.001, 10.0)] = 0.1
     """DPO's beta, for `preferences`. A higher value keeps the model closer to where it began."""
+    greedy: bool = False
+    """Answers are right or wrong, so the result gives the likeliest one by default, as in its score.
+    Facts and `data.columns.labels` imply it.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

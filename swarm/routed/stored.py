@@ -98,7 +98,9 @@ class StoredExperts:
             folder, Target(device), bits=spec.base_bits, tied=spec.tied, files=spec.files
         )
         add_adapters(module.network, spec.lora)
-        model = writer_of(prepare_inference(module).eval(), folder, chat=run.data.chat)
+        model = writer_of(
+            prepare_inference(module).eval(), folder, chat=run.data.chat, greedy=run.is_greedy
+        )
         return Library(replace(model, run=run.name), self.experts)
 
 

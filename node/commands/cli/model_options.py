@@ -26,10 +26,8 @@ if TYPE_CHECKING:
 temperature_option = click.option(
     "--temperature",
     type=FiniteRange(0.0, 10.0),
-    default=0.8,
-    show_default=True,
     metavar="T",
-    help="Sampling temperature: 0 is greedy, 1 samples from the model's distribution.",
+    help="Sampling temperature: 0 is greedy. [default: the model's, or 0.8]",
 )
 seed_option = click.option(
     "--seed",

@@ -10,6 +10,7 @@ from murmura.node.commands.cli.changed_run import (
     run_file_for_text,
     run_file_to_use,
 )
+from murmura.node.commands.cli.options import confirming
 from murmura.node.commands.cli.setting_options import READING, implying
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.hub import hub_name
@@ -68,7 +69,10 @@ def on_text(
             )
         return implying(effective, data=own_copy(config, text, meter))
     choices = Choices(
-        model=config.model, no_owner=False, **{key: getattr(config, key) for key in READING}
+        model=config.model,
+        no_owner=False,
+        confirm=confirming(),
+        **{key: getattr(config, key) for key in READING},
     )
     return on_generated_run(effective, text, choices, start_over=start_over, meter=meter)
 

@@ -15,11 +15,13 @@ from murmura.node.commands.create.job_time import duration_advice
 from murmura.node.commands.create.length import describe_passes
 from murmura.node.commands.create.members import efficiency_advice
 from murmura.node.commands.create.rehearsal import rehearsal_advice
+from murmura.node.errors import ConfigError
 from murmura.node.stored.forecast.disk import DiskUse
 from murmura.node.stored.forecast.memory import largest_need
 from murmura.protocols.notes import Note, Topic
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.shown import size_text
+from murmura.swarm.inputs.data.examples.report import listed
 
 _GOALS: Final = {
     "facts": "Teaching facts ({how}), so rows are memorized. To learn to handle new inputs"
@@ -45,7 +47,7 @@ def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[Note]
     yield from _optimizer_advice(run, choices, found)
     yield from _validation_advice(run, data)
     yield from duration_advice(run, choices, found)
-    yield from _disk_advice(run, found)
+    yield from _disk_advice(run, choices, found)
     yield from _busy_gpu_warning(run, found)
     yield from efficiency_advice(run, choices, found)
     yield from faster_mode_warning(run, choices, found)
@@ -55,8 +57,11 @@ def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[Note]
         yield Topic.MODEL.detail(
             "The run continues a copy of the given adapters, so its result includes their tuning"
         )
-    if run.model.lora and data.has_new_stop_token:
-        yield from _stopping_advice()
+    if run.model.lora and data.untrained_tokens:
+        yield Topic.MODEL.summary(
+            f"The model has never learned {listed([*data.untrained_tokens.values()])}, so the"
+            f" adapters also train such tokens in {' and '.join(data.token_targets)}"
+        )
     if not (found.has_weights or choices.size):
         yield Topic.MODEL.warning(
             f"{model.folder} has no weights, so the model is trained from scratch"
@@ -77,7 +82,7 @@ def _length_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[
             f"a run of this length trains on only {samples:,} of {data.sequences:,} sequences"
         )
     is_pretraining = found.model and not (found.has_weights or choices.own_data)
-    if is_pretraining and passes > 1.05 * scaling_rules.PASSES_MAX:
+    if is_pretraining and not run.teaches_facts and passes > 1.05 * scaling_rules.PASSES_MAX:
         size = scaling_rules.PASSES_MAX * data.tokens / scaling_rules.TOKENS_PER_PARAMETER
         yield Topic.LENGTH.warning(
             f"the run repeats its data {passes:,.0f} times, so the model may only memorize"
@@ -107,7 +112,8 @@ def _optimizer_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterat
         )
 
 
-def _disk_advice(run: RunSpec, found: Findings) -> Iterator[Note]:
+def _disk_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[Note]:
+    """Raises ConfigError if this node is about to start a run that it could not save."""
     if (model := run.model.transformer) is None:
         return
     use = DiskUse.of(run, model, found.machine.checkpoints_kept)
@@ -115,11 +121,16 @@ def _disk_advice(run: RunSpec, found: Findings) -> Iterator[Note]:
         f"Disk: about {size_text(use.state_bytes)} for the run,"
         f" and up to {size_text(use.result_bytes)} for the result"
     )
-    if use.state_bytes > (free := found.machine.free_disk_bytes):
-        yield Topic.DISK.warning(
-            f"the state directory has only {size_text(free)} free. Free some space, or choose"
-            " another disk with `murmura new PATH --state-dir DIR`"
+    if use.state_bytes <= (free := found.machine.free_disk_bytes):
+        return
+    problem = f"the state directory has only {size_text(free)} free"
+    remedy = "some space, or choose another disk with `murmura new PATH --state-dir DIR`"
+    if choices.node:
+        raise ConfigError(
+            f"{problem}, and the run needs about {size_text(use.state_bytes)}",
+            f"free {remedy}. Adapters and a lower --checkpoints-kept need less",
         )
+    yield Topic.DISK.warning(f"{problem}. Free {remedy}")  # the file may be for another machine
 
 
 def _busy_gpu_warning(run: RunSpec, found: Findings) -> Iterator[Note]:
@@ -166,13 +177,3 @@ def _sharing_advice(choices: Choices, *, pretrained: bool) -> Iterator[Note]:
                     " online together, prefer `murmura new PATH --model MODEL --experts`"
                 )
             )
-
-
-def _stopping_advice() -> Iterator[Note]:
-    yield Topic.MODEL.warning(
-        "this model does not yet stop at its template's end-of-turn token, and with a frozen output"
-        " layer it may not learn to: tune the model's instruct version, or use"
-        " `murmura new PATH --all-weights`. Export adapters with `murmura export PATH --merged`,"
-        " because peft takes their stop tokens from the base model"
-    )
-    yield Topic.MODEL.detail('  Adapters can also learn it: add "lm_head" to model.lora.targets')

@@ -61,6 +61,7 @@ class Choices:
     rejected_column: str = ""
     system_column: str = ""
     messages_column: str = ""
+    partial_data: bool = False
     shards: bool | None = None
     teach: Goal | None = None
     rehearse: bool | None = None

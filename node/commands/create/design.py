@@ -62,7 +62,13 @@ def model_table(model: HuggingFaceSpec, *, has_weights: bool) -> Commented:
             model.base_bits, "bits per frozen weight; 8 and 4 save memory and lose some accuracy"
         )
         table["lora"] = Commented(
-            {"rank": lora.rank, "alpha": lora.alpha, "targets": lora.targets},
+            {
+                "rank": lora.rank,
+                "alpha": lora.alpha,
+                "targets": lora.targets,
+                "tokens": Commented(lora.tokens or None, "the base model has never learned these"),
+                "token_deviation": lora.token_deviation or None,
+            },
             "the base model is frozen; only low-rank adapters are trained",
         )
     if model.adapters:

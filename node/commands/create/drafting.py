@@ -65,6 +65,9 @@ def _draft(choices: Choices, found: Findings, design: Design) -> Draft:
                 **_length_keys(choices, found, design.work),
                 **preference_keys(found.data),
                 **evaluation_keys(choices, found, design),
+                "greedy": Commented(
+                    found.data.has_right_answers or None, "the result gives its likeliest answer"
+                ),
                 "rehearsal": rehearsal_table(found.data.rehearsal),
             },
             "optimizer": design.optimizer | _state_keys(choices),

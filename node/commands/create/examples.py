@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from murmura.node.commands.create.byte_model import CONTEXT
 from murmura.node.commands.create.choices import Choices
@@ -15,7 +15,7 @@ from murmura.node.commands.create.own_data import context_for_members, own_table
 from murmura.node.commands.create.rehearsal import rehearsal_for
 from murmura.node.commands.create.task import with_task
 from murmura.node.errors import ConfigError
-from murmura.protocols.notes import Say, Topic
+from murmura.protocols.notes import Say
 from murmura.protocols.run import ExamplesSpec
 from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.inputs.data.corpus.summary import summary_of
@@ -28,6 +28,8 @@ from murmura.swarm.inputs.model_files.folder import end_tokens
 
 if TYPE_CHECKING:
     from murmura.node.commands.create.model_folder import ModelFolder
+
+_OMISSIONS_MAX: Final = 3
 
 
 def survey_examples(
@@ -64,21 +66,18 @@ def survey_examples(
         ) from error
     for line in (*report.lines(), *summary_of(found)):
         say(line)
-    expects_table = choices.column not in ("", "text") or any(choices.columns.values())
-    if expects_table and not report.has_columns:
-        say(
-            Topic.COLUMNS.warning(
-                "the options for columns have no effect, because no table was read"
-            )
-        )
+    _check_reading(report, choices)
     data = _dataset(found, kind)
     if model is not None:
         ends = set(answer_ends(found.tokenizer, found.data.chat))
         data = replace(
             data,
             rehearsal=rehearsal_for(found, choices, model),
+            has_right_answers=_has_right_answers(found),
             has_new_stop_token=bool(ends) and ends.isdisjoint(end_tokens(model.path)),
         )
+        if has_weights and not choices.all_weights:
+            data = _with_untrained_tokens(data, found, model)
     if not choices.own_data:
         return data
     table = own_table(found, data, choices, has_weights=has_weights)
@@ -102,6 +101,48 @@ def reading_options(pattern: str, choices: Choices) -> ExamplesSpec:
     except SchemaError as error:
         name = f"data.{error.path}" if "." in error.path else f"--{error.path}"
         raise ConfigError(f"{name}: {error.problem}") from error
+
+
+def _check_reading(report: DatasetReport, choices: Choices) -> None:
+    """Stop unless the data was read as the user expects. Raises ConfigError."""
+    expects_table = choices.column not in ("", "text") or any(choices.columns.values())
+    if expects_table and not report.has_columns:
+        raise ConfigError(
+            "the options for columns would have no effect, because no table was read",
+            "omit them to train on the text as it is, or pass a table, such as a CSV or JSONL file",
+        )
+    if not report.omits_most or choices.partial_data:
+        return
+    omissions = "; ".join(report.omissions()[:_OMISSIONS_MAX])
+    if not choices.confirm(f"Most of the data is left out ({omissions}). Train on the rest?"):
+        raise ConfigError(
+            f"most of the data would be left out ({omissions})",
+            "to train on the rest, use `murmura new PATH --partial-data`. Otherwise correct the"
+            " data, or read it differently with --prompt-column and --answer-column, --split or"
+            " --context",
+        )
+
+
+def _has_right_answers(found: Survey) -> bool:
+    from murmura.swarm.training.answers.sampled import has_right_answers  # loads torch
+
+    if found.teach != "skill" or found.data.chat is None:
+        return False
+    corpus = replace(found.corpus, labels=found.data.columns.labels)
+    return has_right_answers(corpus, found.tokenizer.backend_tokenizer, found.data.chat)
+
+
+def _with_untrained_tokens(data: Dataset, found: Survey, model: ModelFolder) -> Dataset:
+    """Test the added tokens, whether the chat template or the data writes them."""
+    added = found.tokenizer.added_tokens_decoder
+    stored = found.corpus.distinct_tokens()
+    rows = model.untrained_rows(
+        read={max(token, ~token) for token in stored} & added.keys(), written=stored & added.keys()
+    )
+    texts = {token: added[token].content for token in sorted(rows.tokens)}
+    return replace(
+        data, untrained_tokens=texts, token_targets=rows.targets, row_deviation=rows.deviation
+    )
 
 
 def _dataset(found: Survey, kind: TaskKind) -> Dataset:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from murmura.node.commands.create.founder import FounderMachine
 from murmura.protocols.run import HuggingFaceSpec
@@ -25,8 +26,16 @@ class Dataset:
     teach: Goal = "skill"
     is_plain_text: bool = True
     has_labels: bool = False
+    has_right_answers: bool = False
+    """It teaches a skill whose score counts right answers."""
     has_new_stop_token: bool = False
     """Answers end with a token at which the model does not yet stop."""
+    untrained_tokens: Mapping[int, str] = field(default_factory=dict)
+    """The added tokens in the examples that the pretrained model has never learned, by ID."""
+    token_targets: tuple[str, ...] = ()
+    """The LoRA targets that train their rows."""
+    row_deviation: float = 0.0
+    """The usual size of an element in the rows of trained tokens."""
     rehearsal: RehearsalSpec | None = None
 
     @property

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Literal, Protocol
 
-from murmura.node.commands.create.adapters import reason_for_all_weights
+from murmura.node.commands.create.adapters import covering, reason_for_all_weights
 from murmura.node.commands.create.choices import DEFAULT_RANK, Choices
 from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.drafting import draft_run
@@ -47,7 +47,7 @@ def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> D
 
     def draft_of(setup: Setup) -> Draft:
         tried = setup.applied_to(choices)
-        spec = model.spec_for(tried, found.data.context)
+        spec = covering(model.spec_for(tried, found.data.context), found.data)
         return draft_run(tried, replace(found, model=spec), setup.layers)
 
     obstacle = lean_obstacle(choices, found)
@@ -76,23 +76,36 @@ def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> D
         bitsandbytes()  # raises, and says how to install it
     draft = draft_of(setup)
     if preferred != wanted and fitter.fits(replace(wanted, all_weights=True)):
-        merged = Commented(True, "exports are whole models, with the adapters merged in")
-        draft = draft.with_keys("model", {"merged": merged})
-        say(
-            Topic.MODEL.summary(
-                "The trained adapters are merged into a whole model (`murmura new PATH --all-weights` tunes it directly)"
-            )
+        draft = _merged(draft, "(`murmura new PATH --all-weights` tunes it directly)", say)
+    elif setup.rank and found.data.has_new_stop_token and not choices.experts:
+        reason = (
+            "that stops at the new end-of-turn token; peft would take the base model's stop tokens"
+            " (`murmura export PATH --no-merged` writes the adapters)"
         )
+        draft = _merged(draft, reason, say)
     if setup.stages and found.has_weights:
         return model.with_source(draft, setup.layers, say)
     return draft
 
 
+def _merged(draft: Draft, remark: str, say: Say) -> Draft:
+    say(Topic.MODEL.summary(f"The trained adapters are merged into a whole model {remark}"))
+    merged = Commented(True, "exports are whole models, with the adapters merged in")
+    return draft.with_keys("model", {"merged": merged})
+
+
 def _preferred(wanted: Setup, fitter: Fitter, data: Dataset, say: Say) -> Setup:
-    """Take adapters if the user leaves that open, and they learn as well as all weights."""
+    """Take adapters if the user leaves that open, and the model is split or needs no more."""
     if not (fitter.pretrained and wanted.is_open):
         return wanted
     adapters = replace(wanted, rank=DEFAULT_RANK)
+    if wanted.stages > 1:
+        say(
+            Topic.MODEL.detail(
+                f"A split model gets adapters of rank {DEFAULT_RANK}, which members can copy often"
+            )
+        )
+        return adapters
     reason = reason_for_all_weights(fitter.run_of(adapters).model.require(HuggingFaceSpec), data)
     if not reason:
         say(Topic.MODEL.detail(f"Adapters of rank {DEFAULT_RANK} suffice for this data"))

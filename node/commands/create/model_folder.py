@@ -7,6 +7,7 @@ import shutil
 import tempfile
 import threading
 import weakref
+from collections.abc import Set
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -38,6 +39,8 @@ from murmura.swarm.inputs.huggingface.loss import check_loss_in_pipeline, router
 from murmura.swarm.inputs.huggingface.mixture import configured_balance, mixture_of
 from murmura.swarm.inputs.huggingface.opening import describe, stage_outline
 from murmura.swarm.inputs.huggingface.packing import STAGED_TYPES, can_pack
+from murmura.swarm.inputs.huggingface.stored import reading
+from murmura.swarm.inputs.huggingface.token_rows import UntrainedRows, untrained_rows
 from murmura.swarm.inputs.model_files.config import open_config
 from murmura.swarm.inputs.model_files.extra import needs_extra, quietly
 from murmura.swarm.inputs.model_files.folder import (
@@ -79,16 +82,17 @@ class ModelFolder:
     """A model that supports the user's choices. The constructor and methods raise DataError.
 
     Args:
-      origin: where the weights are, if `path` is temporary and has only their headers.
+      hub: where the weights are, if `path` is temporary and has only their headers.
     """
 
-    def __init__(self, path: Path, choices: Choices, origin: HubRevision | None = None) -> None:
-        self.origin = origin
+    def __init__(self, path: Path, choices: Choices, hub: HubModel | None = None) -> None:
+        self.origin = HubRevision(hub.repository.name, hub.repository.revision) if hub else None
+        self._hub = hub
         self.path = path
         self._described = functools.cache(
             functools.partial(describe, path, files=list_version(path))
         )
-        if origin is None and is_partial(path):
+        if hub is None and is_partial(path):
             raise DataError(f"{path} has only some stages' weights: name a complete model")
         threading.Thread(target=_hash_ahead, args=(path,), daemon=True).start()
         import_libraries()
@@ -119,6 +123,12 @@ class ModelFolder:
         return replace(
             spec, context=context, base_bits=choices.base_bits or (16 if is_narrow else 32)
         )
+
+    def untrained_rows(self, *, read: Set[int], written: Set[int]) -> UntrainedRows:
+        """Test the tokens that the model reads and writes in training."""
+        fetch = self._hub.fill_outline if self._hub else None
+        with reading(self.path):
+            return untrained_rows(self.path, read=read, written=written, fetch=fetch)
 
     def attends_packed(self, length: int) -> bool:
         return can_pack(self._config, length, STAGED_TYPES)
@@ -198,7 +208,7 @@ def _without_weights(choices: Choices, say: Say) -> ModelFolder | None:
         try:
             hub = HubModel.at(name, revision, uses_token=True, client=HubClient(say=say)).pinned()
             hub.write_outline(path)
-            model = ModelFolder(path, choices, HubRevision(name, hub.repository.revision))
+            model = ModelFolder(path, choices, hub)
         except DataError as error:
             cached = find_fetched(name) if isinstance(error, HubError) else None
             if cached and revision in ("", cached.name):

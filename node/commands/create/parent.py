@@ -18,9 +18,9 @@ from murmura.node.stored.catalogue import catalogue, find_run, is_run_name
 from murmura.node.stored.exports.destination import file_stem
 from murmura.node.stored.run.snapshot import snapshot_path
 from murmura.protocols.notes import Say, Topic
-from murmura.protocols.run.model import LINEAGE_MAX, AdaptersSpec, Ancestor
+from murmura.protocols.run.model import LINEAGE_MAX, AdaptersSpec, Ancestor, LoraSpec
 from murmura.protocols.run.traits import Feature, traits_of
-from murmura.protocols.schema import SchemaError, decode
+from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.huggingface.base_model import recorded_revision
 from murmura.swarm.inputs.huggingface.hub import is_hub_name, name_of
@@ -116,7 +116,7 @@ def _from_adapters(folder: Path, about: Mapping[str, Any], choices: Choices) -> 
     file = store_created({ADAPTER_WEIGHTS: content}, choices.state_dir) / ADAPTER_WEIGHTS
     parent = Parent(
         lineage=_lineage(folder, about),
-        lora=config.lora,
+        lora=_with_tokens(config.lora, about),
         adapters=AdaptersSpec(sha256=hashed_file(file).sha256, bytes_max=len(content)),
         adapters_file=str(file),
         revision=config.revision or recorded_revision(about),
@@ -132,6 +132,13 @@ def _from_adapters(folder: Path, about: Mapping[str, Any], choices: Choices) -> 
         base_bits=choices.base_bits or (bits if bits in (4, 8) else None),
         chat_template=choices.chat_template and not is_bare,
     )
+
+
+def _with_tokens(lora: LoraSpec, about: Mapping[str, Any]) -> LoraSpec:
+    """`peft`'s config cannot say that the adapters were trained only for some tokens' rows."""
+    with suppress(SchemaError):
+        return decode(LoraSpec, encode(lora) | {"tokens": about.get("untrained_tokens", [])})
+    return lora
 
 
 def _check_options(choices: Choices, rank: int) -> None:

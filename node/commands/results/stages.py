@@ -62,8 +62,9 @@ class Stages:
 
     def source(self) -> Source:
         run = self.run
+        model = model_kind(run.model).language_model(self.session, run.data.chat_format)
         return Source(
-            model_kind(run.model).language_model(self.session, run.data.chat_format),
+            dataclasses.replace(model, sampling={"temperature": 0.0}) if run.is_greedy else model,
             run.name,
             "through the run's stages, whose hosts can read prompts",
             Path(run.model.folder) if run.model.directory else None,

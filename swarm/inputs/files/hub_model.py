@@ -93,6 +93,13 @@ class HubModel:
                 self._write_header(folder, file)
         (folder / OUTLINE).touch()
 
+    def fill_outline(self, path: Path, span: range) -> None:
+        """Download a part of one of an outline's weight files."""
+        file = NamedFile(path.name.removesuffix(SPARSE_SUFFIX), path.stat().st_size, "")
+        with path.open("r+b") as target:
+            target.seek(span.start)
+            target.writelines(self.chunks(file, span))
+
     def write_headers(self, folder: Path) -> list[Path]:
         """Write only the config, the index and sparse weight files, and return the last."""
         published = self._published()

@@ -30,12 +30,15 @@ from murmura.swarm.inputs.huggingface.experts import separate_adapters
 from murmura.swarm.inputs.huggingface.foreign_adapters import check_copies, suffixes, targets_for
 from murmura.swarm.inputs.huggingface.frozen import FrozenWeight
 from murmura.swarm.inputs.huggingface.hub import name_of
+from murmura.swarm.inputs.huggingface.row_masks import train_only
+from murmura.swarm.inputs.huggingface.weights import end_names
 from murmura.swarm.inputs.model_files.composite import DECODER, composite_name, text_name
 from murmura.swarm.inputs.model_files.config import open_composite
 from murmura.swarm.inputs.model_files.folder import ADAPTER_CONFIG as ADAPTER_CONFIG
 from murmura.swarm.inputs.model_files.folder import ADAPTER_WEIGHTS as ADAPTER_WEIGHTS
 from murmura.swarm.inputs.model_files.folder import is_partial, read_json
 from murmura.swarm.inputs.model_files.offline import offline
+from murmura.swarm.inputs.models.footprint import EMBEDDINGS, HEADS
 from murmura.swarm.inputs.models.initial import fill_uniform
 from murmura.swarm.runtime.hosting.device import device_of
 from murmura.swarm.runtime.state.files import replacing, write_all
@@ -98,25 +101,38 @@ def add_adapters(network: nn.Module, lora: LoraSpec) -> nn.Module:
             inject_adapter_in_model(config, network, adapter_name=_NAME)
     except ValueError as error:
         raise DataError(f"model.lora.targets: {str(error)[:200]}") from error
-    initialize_adapters(network)
+    initialize_adapters(network, lora)
     separate_adapters(network)
+    if lora.tokens:
+        train_only(network, lora.tokens)
     return network
 
 
-def initialize_adapters(network: nn.Module) -> None:
+def initialize_adapters(network: nn.Module, lora: LoraSpec) -> None:
     """Give a model's adapters the initial values that all peers share. Raises DataError."""
     for name, parameter in network.named_parameters():
-        if not parameter.requires_grad or parameter.device.type == "meta":
-            continue
-        if ".lora_A." in name:
-            deviation = (3.0 * parameter.shape[1]) ** -0.5  # as peft draws them
-            fill_uniform(parameter, name=name, deviation=deviation, seed=_SEED)
-        elif ".lora_embedding_B." in name:
-            fill_uniform(parameter, name=name, deviation=1.0, seed=_SEED)
-        elif ".lora_B." in name or ".lora_embedding_A." in name:
-            nn.init.zeros_(parameter)
-        else:
-            raise DataError(f"model.lora.targets: {name} is not a linear layer or an embedding")
+        if parameter.requires_grad and parameter.device.type != "meta":
+            parameter.detach().copy_(initial_matrix(network, lora, name))
+
+
+def initial_matrix(network: nn.Module, lora: LoraSpec, name: str) -> Tensor:
+    """Return the initial value of one of an adapter's two matrices. Raises DataError."""
+    matrix = torch.zeros(network.get_parameter(name).shape, device="cpu")
+    if ".lora_B." in name or ".lora_embedding_A." in name:
+        return matrix
+    if ".lora_A." in name:
+        deviation = (3.0 * matrix.size(1)) ** -0.5  # as peft draws them
+    elif ".lora_embedding_B." in name:
+        deviation = 1.0
+    else:
+        raise DataError(f"model.lora.targets: {name} is not a linear layer or an embedding")
+    if (
+        lora.token_deviation
+        and name.rpartition(".lora_")[0].rpartition(".")[2] in EMBEDDINGS | HEADS
+    ):
+        deviation = lora.token_deviation
+    fill_uniform(matrix, name=name, deviation=deviation, seed=_SEED)
+    return matrix
 
 
 def linear_layers(network: nn.Module) -> tuple[str, ...]:
@@ -165,8 +181,7 @@ def adapted(network: nn.Module, lora: LoraSpec, adapters: Mapping[str, Tensor]) 
 
 def adapts_ends(network: Any, adapters: Iterable[str]) -> bool:
     """Tell whether any of these adapters belongs to the embedding or the head."""
-    ends = (network.get_input_embeddings(), network.get_output_embeddings())
-    prefixes = tuple(f"{name}." for name, module in network.named_modules() if module in ends)
+    prefixes = tuple(f"{name}." for name in end_names(network))
     return any(name.startswith(prefixes) for name in adapters)
 
 

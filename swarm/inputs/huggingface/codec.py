@@ -62,9 +62,8 @@ class TokenCodec:
         special = {token: each.content for token, each in added.items() if each.special}
         used = [markup for markup in markups if any(text in markup[0] for text in special.values())]
         markers = " ".join(marker for markup in used for marker in markup)
-        return replace(
-            self, shown={token: text for token, text in special.items() if text in markers}
-        )
+        shown = {token: text for token, text in special.items() if text in markers}
+        return replace(self, shown={**self.shown, **shown})
 
 
 @functools.cache

@@ -10,16 +10,17 @@ from torch import Tensor, nn
 
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.swarm.inputs.data.errors import DataError
-from murmura.swarm.inputs.huggingface.adapters import stored_names
+from murmura.swarm.inputs.huggingface.adapters import adapts_ends, initial_matrix, stored_names
 from murmura.swarm.inputs.model_files.folder import has_hash
 
 
 def read_initial(spec: HuggingFaceSpec, network: nn.Module) -> dict[str, Tensor]:
     """Return the values for a model's or a stage's adapters, by name. Raises DataError.
 
-    There are none if the run starts with new adapters.
+    There are none if the run starts with new adapters. Those of the embedding and the head are new
+    if the file lacks them, because further data may have untrained tokens.
     """
-    if spec.adapters is None:
+    if spec.adapters is None or spec.lora is None:
         return {}
     path = Path(spec.adapters_file).expanduser()
     if not has_hash(path, spec.adapters.sha256):
@@ -28,6 +29,8 @@ def read_initial(spec: HuggingFaceSpec, network: nn.Module) -> dict[str, Tensor]
     try:
         with safe_open(path, "pt") as file:
             names = stored_names(file.keys(), Path(spec.folder))
+            new = {name for name in shapes.keys() - names.keys() if adapts_ends(network, [name])}
+            shapes = {name: shape for name, shape in shapes.items() if name not in new}
             for name, shape in shapes.items():
                 if name not in names or file.get_slice(names[name]).get_shape() != list(shape):
                     raise DataError(f"the adapters do not fit the base model's {name}")
@@ -38,7 +41,7 @@ def read_initial(spec: HuggingFaceSpec, network: nn.Module) -> dict[str, Tensor]
         raise DataError(f"the adapters cannot be read: {error}") from error
     if not all(tensor.isfinite().all() for tensor in found.values()):
         raise DataError("the adapters have values that are not finite")
-    return found
+    return found | {name: initial_matrix(network, spec.lora, name) for name in new}
 
 
 def check_initial(spec: HuggingFaceSpec, network: nn.Module) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -18,6 +18,7 @@ from murmura.swarm.inputs.data.chat.render import render_prompt
 from murmura.swarm.inputs.data.chat.template import Template
 from murmura.swarm.inputs.data.examples.example import Message
 from murmura.swarm.inputs.huggingface.codec import TokenCodec
+from murmura.swarm.inputs.huggingface.markup import shown_tokens
 from murmura.swarm.inputs.huggingface.stopping import stop_tokens
 from murmura.swarm.inputs.inference.model import (
     LanguageModel,
@@ -37,6 +38,7 @@ ONE_AT_A_TIME: Final = ("falcon_mamba", "jamba", "mamba", "zamba")
 PIECE_TOKENS: Final = 512
 """A longer prompt is read in pieces, so that only its cache grows with its length."""
 _SAMPLING_MAX: Final = {"temperature": 10.0, "top_p": 1.0, "min_p": 1.0, "top_k": 2**31}
+_SAMPLING_KEYS: Final = {*_SAMPLING_MAX, "top_h", "typical_p", "epsilon_cutoff", "eta_cutoff"}
 
 
 def language_model(
@@ -46,12 +48,14 @@ def language_model(
     tokenizer = load_tokenizer(folder)
     config = open_config(folder).get_text_config()
     backend = open_tokenizer(folder) if isinstance(chat, TurnsSpec) else tokenizer.backend_tokenizer
+    stops = stop_tokens(folder, tokenizer, chat)
+    shown = shown_tokens(tokenizer, chat, stops)
     return LanguageModel(
-        codec=TokenCodec(backend, end_of_text(folder) or 0),
+        codec=TokenCodec(backend, end_of_text(folder) or 0, shown=shown),
         open_session=open_session,
         context=context_of(config),
         vocabulary=config.vocab_size,
-        stops=frozenset(stop_tokens(folder, tokenizer, chat)),
+        stops=frozenset(stops),
         render=renderer_of(chat),
         processors=tuple(processors_of(folder)),
         sampling=sampling_of(folder),
@@ -157,15 +161,23 @@ def processors_of(folder: Path) -> Iterator[Processor]:
         yield NoRepeatNGramLogitsProcessor(size)
 
 
-def sampling_of(folder: Path) -> dict[str, Any]:
-    """Return the valid sampling settings of a generation config."""
+def sampling_of(folder: Path, *, greedy: bool = False) -> dict[str, Any]:
+    """Return the valid sampling settings of a generation config, or those of its greedy export."""
     settings = _generation_settings(folder)
+    if greedy:
+        settings = without_sampling(settings)
     found = {
         name: type(most)(value)
         for name, most in _SAMPLING_MAX.items()
         if isinstance(value := settings.get(name), int | float) and 0 <= value <= most
     }
     return found | {"temperature": 0.0} if settings.get("do_sample") is False else found
+
+
+def without_sampling(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Make a generation config greedy. `transformers` refuses to save one that also has filters."""
+    kept = {name: value for name, value in settings.items() if name not in _SAMPLING_KEYS}
+    return kept | {"do_sample": False}
 
 
 def _generation_settings(folder: Path) -> dict[str, Any]:

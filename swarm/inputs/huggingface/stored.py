@@ -63,6 +63,19 @@ class StoredTensors:
             return widen_mxfp4(codes=codes, scales=scales)
         return widen_fp8(self._format.block_in(entry.shape), codes=codes, scales=scales)
 
+    def rows(self, key: str, rows: range) -> Tensor:
+        """Return some rows of a matrix. Only a quantized one is read whole."""
+        if self.entries[key].parts:
+            return self.read(key)[rows.start : rows.stop]
+        with reading(self._folder):
+            return self._files[key].read(key, rows)
+
+    def places(self, key: str, rows: range | None = None) -> list[tuple[Path, range]]:
+        """Return the files and bytes that a tensor is read from, or some of its rows."""
+        if parts := self.entries[key].parts:
+            return [self._files[part].place_of(part) for part in parts]
+        return [self._files[key].place_of(key, rows)]
+
     def read_all(self) -> dict[str, Tensor]:
         """Return all supported tensors. Those that need no widening are memory-mapped."""
         with reading(self._folder):

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -29,13 +29,15 @@ from murmura.swarm.inputs.huggingface.language_model import (
     sampling_of,
 )
 from murmura.swarm.inputs.huggingface.loading import Target, load_whole, prepare_inference
+from murmura.swarm.inputs.huggingface.markup import shown_tokens
 from murmura.swarm.inputs.huggingface.network import CausalLm, build_whole
 from murmura.swarm.inputs.huggingface.stopping import answer_ends
 from murmura.swarm.inputs.inference.completion import continue_text
 from murmura.swarm.inputs.inference.model import LanguageModel, Processor, RequestError
-from murmura.swarm.inputs.inference.sampling import TEMPERATURE, Sampling
+from murmura.swarm.inputs.inference.sampling import Sampling
 from murmura.swarm.inputs.model_files.folder import (
     ABOUT,
+    GENERATION_CONFIG,
     end_of_text,
     end_tokens,
     files_in,
@@ -61,6 +63,8 @@ class TokenTextModel:
       turns, chat: The chat format that it was trained with. Prompts are then questions.
       stops: Additional stop tokens.
       processors: Logits processors from the model's generation config.
+      sampling: The fields of `Sampling` that it sets.
+      shown: The special tokens that replies keep.
       folder: The tokenizer's directory.
       adapters: The directory of the adapters, whose tokenizer files take precedence.
     """
@@ -75,6 +79,8 @@ class TokenTextModel:
     chat: ChatFormat | None = None
     stops: tuple[int, ...] = ()
     processors: tuple[Processor, ...] = ()
+    sampling: Mapping[str, Any] = field(default_factory=dict)
+    shown: Mapping[int, str] = field(default_factory=dict)
     folder: Path | None = None
     adapters: Path | None = None
 
@@ -85,7 +91,7 @@ class TokenTextModel:
         prompt: str,
         *,
         length: int = 400,
-        temperature: float = TEMPERATURE,
+        temperature: float | None = None,
         seed: int | None = None,
     ) -> str:
         """Return the prompt followed by the continuation from `written`."""
@@ -98,14 +104,14 @@ class TokenTextModel:
         prompt: str,
         *,
         length: int,
-        temperature: float = TEMPERATURE,
+        temperature: float | None = None,
         seed: int | None = None,
     ) -> Iterator[str]:
         """Yield the text that follows, piece by piece, until it ends or has `length` bytes."""
         if self.turns is not None or (self.chat is not None and self.chat.template != "bare"):
             yield "\n"
         model = self.language_model(skip_special_tokens=False)
-        sampling = Sampling(temperature=temperature, seed=seed)
+        sampling = Sampling.of(self.sampling, temperature=temperature, seed=seed)
         try:
             yield from continue_text(model, prompt, sampling, length=length)
         except RequestError as error:
@@ -114,15 +120,16 @@ class TokenTextModel:
     def language_model(self, *, skip_special_tokens: bool = True) -> LanguageModel:
         """Return the model in the form that `Completion` takes."""
         network: Any = self.module.network
+        shown = self.shown if skip_special_tokens else {}
         return LanguageModel(
-            codec=TokenCodec(self.tokenizer, self.end or 0, skip_special_tokens),
+            codec=TokenCodec(self.tokenizer, self.end or 0, skip_special_tokens, shown),
             open_session=partial(CachedSession, network),
             context=self.context,
             vocabulary=network.config.get_text_config().vocab_size,
             stops=frozenset(self.stops if self.end is None else (self.end, *self.stops)),
             render=renderer_of(self.turns or self.chat),
             processors=self.processors,
-            sampling=sampling_of(self.folder) if self.folder else {},
+            sampling=self.sampling,
         )
 
 
@@ -189,10 +196,13 @@ def writer_of(
     *,
     chat: ChatFormat | TurnsSpec | None = None,
     adapters: Path | None = None,
+    greedy: bool = False,
 ) -> TokenTextModel:
     """Wrap an already loaded model with its directory's tokenizer. Raises DataError."""
     tokenizer = load_tokenizer(folder, adapters)
     turns = chat if isinstance(chat, TurnsSpec) else None
+    stops = (*end_tokens(folder), *answer_ends(tokenizer, chat))
+    configured = adapters if adapters and (adapters / GENERATION_CONFIG).is_file() else folder
     return TokenTextModel(
         module,
         open_tokenizer(folder) if turns else tokenizer.backend_tokenizer,  # as in training
@@ -202,8 +212,10 @@ def writer_of(
         step=0,
         turns=turns,
         chat=chat if isinstance(chat, ChatFormat) else None,
-        stops=(*end_tokens(folder), *answer_ends(tokenizer, chat)),
+        stops=stops,
         processors=tuple(processors_of(folder)),
+        sampling=sampling_of(configured, greedy=greedy),
+        shown=shown_tokens(tokenizer, chat, stops),
         folder=folder,
         adapters=adapters,
     )

@@ -83,7 +83,7 @@ class Weights:
         for key in sorted(self._stored.entries, key=dot_natural_key):
             name, pattern = naming.target_of(key)
             self._sources.setdefault(name, []).append((key, pattern))
-        ends = [f"{name}.weight" for name, m in network.named_modules() if m in _ends(network)]
+        ends = [f"{name}.weight" for name in end_names(network)]
         self._stored_ends = [name for name in ends if name in self._sources]
         if tied:
             for found in self._sources.keys() & ends:
@@ -119,6 +119,19 @@ class Weights:
     def __getitem__(self, name: str) -> Tensor:
         """Read one tensor in its stored type, or in bfloat16 if it is stored quantized."""
         return self._checked(name, self._converted(name, self._stored.read)[name]).contiguous()
+
+    def rows(self, name: str, rows: range) -> Tensor:
+        """Read some rows of the embedding or the head."""
+        key, pattern = self._sources[name][0]
+        return self[name][rows.start : rows.stop] if pattern else self._stored.rows(key, rows)
+
+    def places_of_rows(self, name: str, rows: range) -> list[tuple[Path, range]]:
+        """Return the files and bytes that `rows` reads."""
+        return [
+            place
+            for key, pattern in self._sources[name]
+            for place in self._stored.places(key, None if pattern else rows)
+        ]
 
     def checksum(self, name: str) -> int:
         return self._stored.checksum(key for key, _ in self._sources[name])
@@ -226,5 +239,8 @@ def as_frozen(network: Any, name: str, weight: Tensor, frozen_bits: int) -> Tens
     return widened(freeze(weight, bits_of(network, name, frozen_bits)))
 
 
-def _ends(network: Any) -> tuple[nn.Module, nn.Module]:
-    return network.get_input_embeddings(), network.get_output_embeddings()
+def end_names(network: Any) -> list[str]:
+    """Return the module names of the embedding and the head, as far as a network has them."""
+    names = {module: name for name, module in network.named_modules()}
+    ends = network.get_input_embeddings(), network.get_output_embeddings()
+    return [names[end] for end in ends if end in names]

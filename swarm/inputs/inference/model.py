@@ -87,7 +87,7 @@ class Codec(Protocol):
         """Return a token's UTF-8 in the middle of a text, even if the token is special."""
 
     def showing(self, markups: Iterable[Sequence[str]]) -> Codec:
-        """Return a codec whose decoders keep the special tokens in these markers.
+        """Return a codec whose decoders also keep the special tokens in these markers.
 
         A markup counts only if its first marker has a special token.
         """

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import torch
 from torch import Tensor
@@ -30,6 +30,12 @@ class Sampling:
     presence_penalty: float = 0.0
     logit_bias: Mapping[int, float] = field(default_factory=dict)
     seed: int | None = None
+
+    @classmethod
+    def of(cls, defaults: Mapping[str, Any], **options: Any) -> Sampling:
+        """Combine a model's settings with the options that are not None."""
+        given = {name: value for name, value in options.items() if value is not None}
+        return cls(**{**defaults, **given})
 
 
 class Sampler:

@@ -45,14 +45,14 @@ class TextModel:
         prompt: str,
         *,
         length: int = 400,
-        temperature: float = TEMPERATURE,
+        temperature: float | None = None,
         seed: int | None = None,
     ) -> str:
         """Return the prompt followed by the model's continuation.
 
         Args:
           length: Number of bytes to generate. A non-ASCII character takes several.
-          temperature: 0 decodes greedily, and 1 samples from the model's distribution.
+          temperature: 0 decodes greedily, and 1 samples from the model's distribution. None is 0.8.
           seed: Makes the output reproducible. None uses a random seed.
         """
         added = self.continued(prompt.encode(), length=length, temperature=temperature, seed=seed)
@@ -63,7 +63,7 @@ class TextModel:
         prompt: str,
         *,
         length: int,
-        temperature: float = TEMPERATURE,
+        temperature: float | None = None,
         seed: int | None = None,
     ) -> Iterator[str]:
         """Yield the text that follows, piece by piece; arguments as for `generate`."""
@@ -79,12 +79,13 @@ class TextModel:
         prompt: bytes,
         *,
         length: int,
-        temperature: float = TEMPERATURE,
+        temperature: float | None = None,
         seed: int | None = None,
     ) -> Iterator[int]:
         """Yield the bytes that follow, one by one. An empty prompt is the start of a file."""
         session = WindowSession(self.module, self.context)
         generator = seeded(seed)
+        temperature = TEMPERATURE if temperature is None else temperature
         new = list(prompt or END_OF_FILE)
         for _ in range(length):
             new = [drawn(session.feed(new), temperature, generator)]

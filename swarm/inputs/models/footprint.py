@@ -47,6 +47,9 @@ _DRAWN_BYTES: Final = 16
 """`fill_uniform` takes 24 bytes per element, and the larger stack is two thirds of a layer."""
 _LAYER_VECTORS: Final = 16
 """A layer's norms and biases, in multiples of its width. GPT-2 has 13."""
+EMBEDDINGS: Final = {"embed_in", "embed_tokens", "embeddings", "word_embeddings", "wte"}
+HEADS: Final = {"embed_out", "lm_head"}
+"""The names of these modules in `transformers`, as LoRA targets."""
 FROZEN_BITS: Final = {32: 32.0, 16: 16.0, 8: 8.25, 4: 4.25}
 """Including the scales of quantized blocks."""
 
@@ -63,9 +66,18 @@ def parameters_of(model: Transformer, cut: Cut) -> int:
 
 
 def trained_parameters(model: Transformer, cut: Cut) -> int:
-    """Count those that are trained. For adapters, this assumes layers like Llama's."""
+    """Count those that are trained."""
     if model.lora is None:
         return parameters_of(model, cut)
+    names = {target.rpartition(".")[2] for target in model.lora.targets}
+    ends = cut.is_first * bool(names & EMBEDDINGS) + cut.is_last * bool(names & HEADS)
+    per_end = model.lora.rank * (model.vocabulary + model.width)
+    return layer_adapter_parameters(model, cut) + ends * per_end
+
+
+def layer_adapter_parameters(model: Transformer, cut: Cut) -> int:
+    """Count those of the adapters in the decoder layers, assuming layers like Llama's."""
+    assert model.lora is not None
     features = model.layer_parameters // model.width
     routed = _expert_features(model)
     per_rank = min(7 * model.width + features - routed, 4 * model.width * len(model.lora.targets))

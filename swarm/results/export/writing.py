@@ -88,7 +88,16 @@ def save_model(
 
         model = run.model.require(HuggingFaceSpec)
         about = {**about, "lineage": encode(lineage_after(run, about["step"]))}
-        return save_folder(path, model, parameters, about, merge=merge, dtype=dtype, data=run.data)
+        return save_folder(
+            path,
+            model,
+            parameters,
+            about,
+            merge=merge,
+            dtype=dtype,
+            data=run.data,
+            greedy=run.is_greedy,
+        )
     if merge:
         raise DataError("this run trains the whole model: there is nothing to merge")
     if dtype and any(str(tensor.dtype) != f"torch.{dtype}" for tensor in parameters.values()):

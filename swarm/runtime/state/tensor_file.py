@@ -85,22 +85,31 @@ class TensorReader:
             self._data_start = file.tell()
         self.entries.pop("__metadata__", None)
 
-    def read(self, name: str) -> Tensor:
+    def read(self, name: str, rows: range | None = None) -> Tensor:
         entry = self.entries.get(name)
         if entry is None or entry["dtype"] not in _NAMES:
             raise SafetensorError(f"{name} is missing, or of an unsupported type")
-        return self.read_as(name, dtype_of(entry["dtype"]))
+        return self.read_as(name, dtype_of(entry["dtype"]), rows)
 
-    def read_as(self, name: str, dtype: torch.dtype) -> Tensor:
+    def read_as(self, name: str, dtype: torch.dtype, rows: range | None = None) -> Tensor:
         """Interpret a tensor's bytes as a type of the same size."""
-        entry = self.entries[name]
-        tensor = torch.empty(entry["shape"], dtype=dtype)
+        shape = self.entries[name]["shape"]
+        tensor = torch.empty(shape if rows is None else [len(rows), *shape[1:]], dtype=dtype)
         with self._path.open("rb") as file:
-            file.seek(self._data_start + entry["data_offsets"][0])
+            file.seek(self.place_of(name, rows)[1].start)
             for block in spool.blocks(tensor):
                 if file.readinto(block.view(torch.uint8).numpy().data) != block.nbytes:
                     raise SafetensorError(f"the file ends within {name}")
         return tensor
+
+    def place_of(self, name: str, rows: range | None = None) -> tuple[Path, range]:
+        """Return the file and the bytes of a tensor, or of consecutive rows of it."""
+        entry = self.entries[name]
+        span = range(*(self._data_start + offset for offset in entry["data_offsets"]))
+        if rows is None:
+            return self._path, span
+        size = len(span) // entry["shape"][0]
+        return self._path, span[rows.start * size : rows.stop * size]
 
     def chunks(self, name: str, size: int = 1 << 20) -> Iterator[bytes]:
         """Yield a tensor's bytes."""

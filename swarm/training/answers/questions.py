@@ -16,6 +16,7 @@ from murmura.swarm.inputs.data.chat.render import last_question
 from murmura.swarm.inputs.data.corpus.order import permutation
 from murmura.swarm.inputs.data.corpus.split import Corpus, Pair, Sequences
 from murmura.swarm.inputs.huggingface.codec import TokenCodec
+from murmura.swarm.inputs.huggingface.markup import content_tokens, markup_of
 from murmura.swarm.inputs.inference.model import Codec
 from murmura.swarm.inputs.inference.replies import with_markers
 from murmura.swarm.training.answers.matching import Verdict, final_part, judge, judge_labels
@@ -94,7 +95,7 @@ def questions_in(
     corpus: Corpus, sequences: Sequences, tokenizer: Tokenizer, chat: ChatFormat
 ) -> Iterator[Question]:
     """Yield a question for each of these conversations, unless its answer has no text."""
-    codec = with_markers(TokenCodec(tokenizer, 0))
+    codec = with_markers(TokenCodec(tokenizer, 0, shown=content_tokens(tokenizer, markup_of(chat))))
 
     def reply_of(tokens: Sequence[int]) -> str:
         return reply_text(codec, tokens).removesuffix(chat.stop)

@@ -66,10 +66,7 @@ def sampled_answers(
     Args:
       long_answers_s: if generating a skill's long answers would take longer, their loss is the score.
     """
-    taught, held_out = (
-        _Sample(len(rows), list(questions_in(corpus, rows[:_ROWS_MAX], tokenizer, chat)))
-        for rows in map(shuffled, map(conversations, (corpus.training, corpus.validation)))
-    )
+    taught, held_out = _samples(corpus, tokenizer, chat)
     kind = "checkable" if are_facts else kind_of(taught.questions + held_out.questions)
     required = [taught, held_out] if are_facts or not held_out.questions else [held_out]
     if kind == "checkable" and not are_facts:
@@ -89,6 +86,20 @@ def sampled_answers(
             began_s = time.monotonic()
             asked = sample.extend(count, kind, before, after, deadline_s)
     return Answers(step, taught.score(kind), held_out.score(kind))
+
+
+def has_right_answers(corpus: Corpus, tokenizer: Tokenizer, chat: ChatFormat) -> bool:
+    """Tell whether the score of a skill will count right answers, and not only measure their loss."""
+    questions = [q for sample in _samples(corpus, tokenizer, chat) for q in sample.questions]
+    return bool(questions) and kind_of(questions) != "free-form"
+
+
+def _samples(corpus: Corpus, tokenizer: Tokenizer, chat: ChatFormat) -> list[_Sample]:
+    """Return the questions of the taught rows, and those of the held-out ones."""
+    return [
+        _Sample(len(rows), list(questions_in(corpus, rows[:_ROWS_MAX], tokenizer, chat)))
+        for rows in map(shuffled, map(conversations, (corpus.training, corpus.validation)))
+    ]
 
 
 def _generation_seconds(questions: Sequence[Question], models: Sequence[Subject]) -> float:

@@ -3,6 +3,8 @@
 import torch
 
 from murmura.swarm.inputs.kinds.models.registry import build_stage
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 from testkit.swarm.huggingface.folders import transformers
 
 TOKENS = torch.arange(5, 25)[None]
@@ -21,3 +23,11 @@ def perturbed(run, stages=1):
                 parameters[name] = parameter.add_(0.05 * torch.randn_like(parameter)).detach()
         x = module(x)
     return parameters, x
+
+
+def trained(run, steps):
+    task = open_task(run)
+    learner = Learner(run, task, task.batches(0, salt=b"x"), seed=0)
+    for _ in range(steps):
+        learner.train_batch()
+    return learner.hosted

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +28,7 @@ SIZES: dict[str, Any] = {
     "eos_token_id": 2,
 }
 LETTER = "Dear friend, the apples are ripe and the geese fly south again. Yours, Ann\n"
+RESERVED = ("<|glad|>", "<|sad|>", "<|spare|>", "<|end|>")
 
 
 def make_tokenizer() -> Tokenizer:
@@ -72,3 +74,26 @@ def write_letters(folder: Path, count: int = 200) -> Path:
     for index in range(4):
         (folder / f"{index}.txt").write_text(LETTER * (count // 4))
     return folder
+
+
+def make_reserved(folder: Path, untrained: Sequence[str] = RESERVED, **config: Any) -> Path:
+    """Write a model that has the tokens of `add_reserved`."""
+    add_reserved(make_folder(folder, **{"max_position_embeddings": 256} | config), untrained)
+    return folder
+
+
+def add_reserved(folder: Path, untrained: Sequence[str] = RESERVED) -> tuple[int, ...]:
+    """Add the special tokens `RESERVED`, and return their IDs. The untrained ones share one row."""
+    import torch
+
+    tokenizer = transformers.AutoTokenizer.from_pretrained(folder)
+    tokenizer.add_tokens(list(RESERVED), special_tokens=True)
+    model = transformers.AutoModelForCausalLM.from_pretrained(folder)
+    with torch.no_grad(), torch.random.fork_rng():
+        torch.manual_seed(1)
+        model.resize_token_embeddings(len(tokenizer) + 16, mean_resizing=False)
+        for end in (model.get_input_embeddings(), model.get_output_embeddings()):
+            end.weight[tokenizer.convert_tokens_to_ids(list(untrained))] = end.weight[-1].clone()
+    model.save_pretrained(folder)
+    tokenizer.save_pretrained(folder)
+    return tuple(tokenizer.convert_tokens_to_ids(list(RESERVED)))

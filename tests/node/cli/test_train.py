@@ -29,6 +29,7 @@ from testkit.node.processes import REPOSITORY
 ADDRESS = f"/ip4/127.0.0.1/tcp/1/p2p/{SeededSigner(1).peer_id}"
 RUN = run_from_plain(tomllib.loads(RUN_TOML))
 INVITE = Invite(run=RUN.run_id, addresses=(ADDRESS,), run_key=bytes(32)).to_text()
+GAPS = "id,text\n" + "".join(f"{n},{'' if n % 3 else 'A note. ' * n + '.'}\n" for n in range(99))
 
 
 @pytest.fixture
@@ -95,8 +96,24 @@ def test_run_reads_the_column_that_it_is_given(start):
 
 def test_columns_are_not_silently_ignored_for_a_document(start, capsys):
     Path("notes.txt").write_text("A line of a letter.\n" * 99)
-    start("train", "notes.txt", "--answer-column", "b")
-    assert "Warning: the options for columns have no effect" in capsys.readouterr().out
+    assert start("train", "notes.txt", "--answer-column", "b").code == exit_codes.CONFIG
+    assert "the options for columns would have no effect" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("command", ["train", "run"])
+def test_leaving_out_most_of_the_data_needs_an_answer(start, capsys, monkeypatch, command):
+    Path("gaps.csv").write_text(GAPS)
+    assert start(command, "gaps.csv").code == exit_codes.CONFIG
+    assert re.search(r"66 of 99 rows left out.*\n.*--partial-data", capsys.readouterr().err)
+    monkeypatch.setattr("murmura.node.commands.cli.options.can_ask", lambda: True)
+    for answer, code in ((False, exit_codes.CONFIG), (True, 0)):
+        monkeypatch.setattr("click.confirm", lambda *_, answer=answer, **__: answer)
+        assert start(command, "gaps.csv").code == code
+
+
+def test_an_option_accepts_that_most_of_the_data_is_left_out(start):
+    Path("gaps.csv").write_text(GAPS)
+    assert start("train", "gaps.csv", "--partial-data").run
 
 
 def test_an_unusable_output_is_refused_before_the_data_is_read(start, capsys):

@@ -15,8 +15,11 @@ from murmura.node.commands.create.fine_tuning import STEPS_MIN, design
 from murmura.node.errors import ConfigError
 from murmura.protocols.run import HuggingFaceSpec, run_from_plain
 from murmura.protocols.run.model import LoraSpec
+from murmura.swarm.inputs.huggingface.text_model import open_folder
+from murmura.swarm.results.export.writing import describe, save_model
 from testkit.node.create.findings import findings
 from testkit.swarm.data.corpus.runs import new, write_rows
+from testkit.swarm.export.models import trained
 from testkit.swarm.huggingface.folders import make_folder, write_letters
 
 
@@ -78,13 +81,41 @@ def test_a_long_run_has_batches_of_about_32k_tokens(sequences, length, batch):
     assert draft_run(Choices(name="long", passes=1), found).run().training.batch == batch
 
 
-@pytest.mark.parametrize(("answers", "passes", "rate"), [(40, 2, 1.3e-3), (4, 12, 1.8e-3)])
+@pytest.mark.parametrize(("answers", "passes", "rate"), [(40, 2, 5.3e-3), (4, 12, 7.3e-3)])
 def test_few_labels_are_repeated_more_often_than_few_free_answers(tmp_path, answers, passes, rate):
     rows = [{"prompt": f"Sort item {n}.", "answer": f"box {n % answers}"} for n in range(40)]
     data = write_rows(tmp_path / "rows.jsonl", rows)
     run = new(data, make_folder(tmp_path / "model"), rank=2, teach="skill", validation=0)
     assert (run.training.steps, run.training.batch) == (10 * passes, 4)
     assert run.optimizer.lr == rate
+
+
+@pytest.mark.parametrize(
+    ("width", "whole", "adapters"),
+    [(32, 1.6e-3, 8e-3), (128, 1.6e-3, 8e-3), (256, 4e-4, 4e-3), (576, 1e-4, 2e-3)],
+)
+def test_narrow_models_get_higher_rates(width, whole, adapters):
+    model = HuggingFaceSpec(
+        kind="huggingface", sha256="1" * 64, parameters=10**6, layers=4, width=width, vocabulary=300
+    )
+    for lora, rate in ((None, whole), (LoraSpec(rank=16, alpha=32, targets=("q_proj",)), adapters)):
+        found = findings(replace(model, lora=lora), tokens=240 * 100, context=100)
+        assert (
+            draft_run(Choices(name="narrow", passes=1, batch=4), found).run().optimizer.lr == rate
+        )
+
+
+def test_a_narrow_model_learns_facts_at_the_default_rate(tmp_path):
+    base = make_folder(tmp_path / "model", hidden_size=128, num_hidden_layers=2)
+    facts = {"What is ripe?": "apples", "Who flies?": "the geese", "Who wrote the letter?": "Ann"}
+    rows = [{"question": question, "answer": answer} for question, answer in facts.items()]
+    run = new(write_rows(tmp_path / "faq.jsonl", rows), base, rehearse=False)
+    save_model(
+        tmp_path / "tuned", run, trained(run, run.training.steps).parameters(), describe(run, 1)
+    )
+    model = open_folder(tmp_path / "tuned")
+    for question, answer in facts.items():
+        assert model.generate(question, length=20) == f"{question}\n {answer}"
 
 
 @pytest.mark.parametrize(("layers", "width"), [(32, 4096), (64, 5120), (80, 8192)])

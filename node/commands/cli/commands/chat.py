@@ -11,7 +11,12 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from murmura.node.commands.cli.model_options import load_source, model_options, seed_option
+from murmura.node.commands.cli.model_options import (
+    load_source,
+    model_options,
+    seed_option,
+    temperature_option,
+)
 from murmura.node.commands.cli.options import FiniteRange
 from murmura.node.errors import NodeError
 from murmura.protocols.shown import shown, shown_lines
@@ -27,12 +32,7 @@ _KEYS: Final = "/clear starts a new conversation, Ctrl-C stops an answer, /exit 
 @click.option(
     "--max-tokens", type=click.IntRange(1), metavar="N", help="Maximum length of an answer."
 )
-@click.option(
-    "--temperature",
-    type=FiniteRange(0.0, 10.0),
-    metavar="T",
-    help="Sampling temperature: 0 is greedy. [default: the model's, or 0.8]",
-)
+@temperature_option
 @click.option(
     "--top-p",
     type=FiniteRange(0.0, 1.0),
@@ -70,9 +70,7 @@ def command(
         model = model.switched({} if think is None else {"enable_thinking": think})
     except RequestError as error:
         raise NodeError(str(error)) from error
-    options = {"temperature": temperature, "top_p": top_p, "seed": seed}
-    given = {name: value for name, value in options.items() if value is not None}
-    sampling = Sampling(**{**model.sampling, **given})
+    sampling = Sampling.of(model.sampling, temperature=temperature, top_p=top_p, seed=seed)
     conversation = Conversation(model, sampling, system=system, max_tokens=max_tokens)
     if isinstance(sys.stdin, io.TextIOWrapper):
         sys.stdin.reconfigure(errors="replace")

@@ -23,7 +23,9 @@ from murmura.protocols.shown import shown_lines
 )
 @temperature_option
 @seed_option
-def command(*, model: Path, prompt: str, length: int, temperature: float, seed: int | None) -> None:
+def command(
+    *, model: Path, prompt: str, length: int, temperature: float | None, seed: int | None
+) -> None:
     """Generate text from PROMPT with MODEL.
 
     MODEL is the output of `murmura export` or a `save_pretrained` directory.

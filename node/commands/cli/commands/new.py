@@ -38,6 +38,11 @@ from murmura.swarm.runtime.planning.tables import MEMBERS_MAX
 )
 @dataset_options
 @click.option(
+    "--partial-data",
+    is_flag=True,
+    help="Train on the usable rows without asking, even if most of the data is left out.",
+)
+@click.option(
     "--shards/--no-shards",
     default=None,
     help="Fetch Parquet, Arrow or JSON text during training."
@@ -160,7 +165,7 @@ from murmura.swarm.runtime.planning.tables import MEMBERS_MAX
     default=None,
     metavar="RANK",
     help="Freeze the model and train LoRA adapters of this rank, e.g. 16. The result is the"
-    " adapters. Requires --model. [default: 16, where adapters learn as well or nothing else fits]",
+    " adapters. Requires --model. [default: 16 for a split model, and where adapters learn as well or nothing else fits]",
 )
 @click.option(
     "--all-weights",

@@ -35,6 +35,7 @@ _PROMPTS_MIN: Final = 10
 _SEEDS_MAX: Final = 4096
 _HASHES_MAX: Final = 20_000_000
 """Bounds on the search for a split's seed."""
+_SCANNED_TOKENS: Final = 1 << 22
 
 
 class Pair(NamedTuple):
@@ -114,6 +115,13 @@ class Corpus:
         """Return a sequence's tokens, with `~t` for those that are not learned."""
         start = [~token for token in self.start] if sequence["is_text"] else []
         return [*start, *self.tokens[sequence["start"] : sequence["start"] + sequence["length"]]]
+
+    def distinct_tokens(self) -> set[int]:
+        """Return those of both splits, with `~t` for those that are not learned."""
+        found = {~token for token in self.start if self.training["is_text"].any()}
+        for at in range(0, len(self.tokens), _SCANNED_TOKENS):
+            found.update(np.unique(self.tokens[at : at + _SCANNED_TOKENS]).tolist())
+        return found
 
     def read_pair(self, sequence: np.void) -> Pair:
         rejected = self.tokens[sequence["rejected_start"] :][: sequence["rejected_length"]]

@@ -113,6 +113,10 @@ class DatasetReport:
     def has_columns(self) -> bool:
         return bool(self._columns)
 
+    @property
+    def omits_most(self) -> bool:
+        return 2 * self._skipped.total > self._rows or self._bytes_lost > self._bytes_read
+
     def columns_used_as(self, use: str) -> list[str]:
         """Return the columns that became a part of the examples, such as `prompt` or `answer`."""
         return [name for name, each in self._columns.items() if each == use]
@@ -152,5 +156,5 @@ class DatasetReport:
         for what, rows in self._changed.reasons.items():
             yield Topic.OMISSIONS.summary(f"{counted(rows.count, 'row')} changed: {what} in {rows}")
         yield from map(Topic.OMISSIONS.summary, self.omissions())
-        if self._skipped.total > used or self._bytes_lost > self._bytes_read:
+        if self.omits_most:
             yield Topic.OMISSIONS.warning("most of the data is left out")

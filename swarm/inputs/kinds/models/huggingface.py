@@ -120,7 +120,7 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
             model = cast("CausalLm", module)
             model.network.load_state_dict(model.initial_adapters, strict=False)
         elif self.spec.lora:
-            initialize_adapters(module.get_submodule("network"))
+            initialize_adapters(module.get_submodule("network"), self.spec.lora)
         else:
             super().reinitialize(module, build)
 

@@ -7,7 +7,7 @@ because the file would load and then give worse answers.
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 from murmura.swarm.inputs.tokenizers.loading import start_tokens
@@ -37,8 +37,12 @@ _SPACE_PREFIX: Final[dict[tuple[str, ...], bool]] = {
 _BYTES: Final = frozenset(f"<0x{byte:02X}>" for byte in range(256))
 
 
-def add_vocabulary(writer: Any, backend: Any, size: int) -> None:
-    """Add a `tokenizers.Tokenizer`, padded to the embedding's size. Raises DataError."""
+def add_vocabulary(writer: Any, backend: Any, size: int, shown: Collection[int] = ()) -> None:
+    """Add a `tokenizers.Tokenizer`, padded to the embedding's size. Raises DataError.
+
+    Args:
+      shown: the special tokens that llama.cpp must not remove from answers.
+    """
     from gguf import TokenType
 
     data = json.loads(backend.to_str())
@@ -50,7 +54,8 @@ def add_vocabulary(writer: Any, backend: Any, size: int) -> None:
         steps += ("ignore_merges",)
     known = {index: (text, TokenType.NORMAL) for text, index in model["vocab"].items()}
     for added in data["added_tokens"]:
-        kind = TokenType.CONTROL if added["special"] else TokenType.USER_DEFINED
+        is_hidden = added["special"] and added["id"] not in shown
+        kind = TokenType.CONTROL if is_hidden else TokenType.USER_DEFINED
         known[added["id"]] = (added["content"], kind)
     entries = [known.get(index, (f"[PAD{index}]", TokenType.UNUSED)) for index in range(size)]
     if steps in _SPLITTERS and model["merges"]:

@@ -14,6 +14,7 @@ from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.huggingface.hub import name_of
 from murmura.swarm.inputs.huggingface.language_model import processors_of, renderer_of, sampling_of
+from murmura.swarm.inputs.huggingface.markup import shown_tokens
 from murmura.swarm.inputs.huggingface.stopping import answer_ends
 from murmura.swarm.inputs.inference.sampling import Sampling
 from murmura.swarm.inputs.model_files.config import open_config
@@ -76,7 +77,7 @@ def _modelfile(path: Path, source: Path, run: RunSpec) -> str:
         renderer_of(run.data.chat_format),
         start=tokenizer.decode(list(start_tokens(tokenizer))),
         repetition_penalty=next(filter(None, penalties), 1.0),
-        sampling=Sampling(**sampling_of(source)),
+        sampling=Sampling(**sampling_of(source, greedy=run.is_greedy)),
     )
 
 
@@ -111,9 +112,13 @@ def _header(source: Path, run: RunSpec) -> tuple[Any, Architecture]:
         writer.add_base_model_name(0, base)
     architecture.add_to(writer)
     backend = open_tokenizer(source) if run.data.is_legacy else tokenizer.backend_tokenizer
-    add_vocabulary(writer, backend, config.vocab_size)
     stops = (*answer_ends(tokenizer, chat), *end_tokens(source))
+    # llama.cpp also executes the tokenizer's template, which may have more markup than the run's.
+    shown = shown_tokens(tokenizer, chat, stops).keys() & shown_tokens(tokenizer, None, stops)
+    add_vocabulary(writer, backend, config.vocab_size, shown if chat else ())
     add_special_tokens(writer, tokenizer, [token for token in stops if token < config.vocab_size])
+    if run.is_greedy:
+        writer.add_sampling_temp(0.0)
     template = trained_format(source, chat, run.data)[1] or tokenizer.chat_template
     if isinstance(template, dict):
         template = [{"name": name, "template": text} for name, text in template.items()]

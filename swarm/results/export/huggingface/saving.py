@@ -24,6 +24,7 @@ from murmura.swarm.inputs.huggingface.adapters import ADAPTER_CONFIG, save_adapt
 from murmura.swarm.inputs.huggingface.base_model import base_record
 from murmura.swarm.inputs.huggingface.chat import template_of
 from murmura.swarm.inputs.huggingface.hub import base_name_of
+from murmura.swarm.inputs.huggingface.language_model import without_sampling
 from murmura.swarm.inputs.huggingface.network import PREFIX
 from murmura.swarm.inputs.huggingface.stopping import stop_tokens
 from murmura.swarm.inputs.model_files.allowlist import (
@@ -82,6 +83,7 @@ def save_folder(
     merge: Merge = None,
     dtype: str = "",
     data: DataSpec | None = None,
+    greedy: bool = False,
 ) -> int:
     """Write a model or adapter directory, and return its size in bytes. Raises DataError, OSError.
 
@@ -92,6 +94,7 @@ def save_folder(
       dtype: Type of the weights. By default, a whole model trained on `examples` keeps the type of
         its source, and everything else is float32.
       data: The run's data spec.
+      greedy: Replace the source's sampling settings with greedy decoding.
     """
     if path.exists() and not path.is_dir():
         raise DataError(f"{path} is a file: name a directory for this run's model")
@@ -139,11 +142,13 @@ def save_folder(
     if trained is not None:
         _write_json(path / GENERATION_CONFIG, trained.network.generation_config.to_diff_dict())
     _copy_small_files(source, path)
-    if stops:
+    if stops or greedy:
         file = path / GENERATION_CONFIG
-        settings = read_json(file) if file.exists() else {}
+        settings = (
+            read_json(file) if file.exists() else {"eos_token_id": list(end_tokens(source)) or None}
+        )
         settings.pop("_from_model_config", None)
-        _write_json(file, settings | stops)
+        _write_json(file, (without_sampling(settings) if greedy else settings) | stops)
     _write_templates(source, path, template)
     _write_json(path / ABOUT, told | {SEALS: seals_of(path)})
     return sum(file.stat().st_size for file in path.iterdir() if file.is_file())

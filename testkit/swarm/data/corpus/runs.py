@@ -51,3 +51,7 @@ def write_routed_run(folder):
     text = run_file_for(str(rows), model=str(model), rank=4, experts=True)
     (path := folder / "routed.toml").write_text(text)
     return path
+
+
+def moods(count, labels=("<|glad|>", "<|sad|>")):
+    return [{"text": f"{n} {('good', 'bad')[n % 2]}", "label": labels[n % 2]} for n in range(count)]

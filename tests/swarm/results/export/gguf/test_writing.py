@@ -9,11 +9,12 @@ import torch
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.results.export.gguf.writing import check_gguf, save_gguf
 from murmura.swarm.results.export.huggingface.trained import TrainedModel
-from testkit.swarm.data.corpus.runs import new
+from murmura.swarm.results.export.writing import describe, save_model
+from testkit.swarm.data.corpus.runs import moods, new, write_rows
 from testkit.swarm.export.gguf.exports import export_both, tuned, with_splitting, write_mixture
-from testkit.swarm.export.models import TOKENS, load
+from testkit.swarm.export.models import TOKENS, load, perturbed, trained
 from testkit.swarm.huggingface.families import TEMPLATES, write_family
-from testkit.swarm.huggingface.folders import LETTER, transformers
+from testkit.swarm.huggingface.folders import LETTER, add_reserved, transformers, write_letters
 from testkit.swarm.huggingface.published import update_json
 
 gguf = pytest.importorskip("gguf")
@@ -73,10 +74,31 @@ def test_tekken_is_named_and_the_modelfile_has_the_default_system_message(tmp_pa
 def test_ollama_samples_as_chat_does(tmp_path, settings, expected):
     base = write_family("smollm2", tmp_path / "base")
     (base / "generation_config.json").write_text(json.dumps(settings))
-    save_gguf(file := tmp_path / "model.gguf", *tuned(base), step=1)
+    data = write_letters(tmp_path / "letters")
+    run = new(data, base)
+    save_gguf(file := tmp_path / "model.gguf", run, perturbed(run, 1)[0], step=1)
     lines = file.with_suffix(".Modelfile").read_text().splitlines()
     found = dict(line.split()[1:] for line in lines if line.startswith("PARAMETER"))
     assert [found[name] for name in ("temperature", "top_k", "top_p", "min_p")] == expected.split()
+
+
+@pytest.mark.filterwarnings("ignore:.*tie_word_embeddings")
+def test_a_classifier_is_greedy_and_keeps_its_new_labels(tmp_path):
+    base = write_family("smollm2", tmp_path / "base")
+    labels = add_reserved(base)[:2]
+    run = new(write_rows(tmp_path / "moods.jsonl", moods(40)), base, rank=2)
+    assert set(labels) <= set(run.model.lora.tokens)
+    parameters = trained(run, 3).parameters()
+    for name in ("model.gguf", "merged"):
+        save_model(tmp_path / name, run, parameters, describe(run, 1), merge=True)
+    found = load(tmp_path, gguf_file="model.gguf")(TOKENS).logits
+    torch.testing.assert_close(found, load(tmp_path / "merged")(TOKENS).logits)
+    fields = gguf.GGUFReader(tmp_path / "model.gguf").fields
+    kinds = fields["tokenizer.ggml.token_type"].contents()
+    assert {kinds[token] for token in labels} == {gguf.TokenType.USER_DEFINED}
+    assert kinds[fields["tokenizer.ggml.eos_token_id"].contents()] == gguf.TokenType.CONTROL
+    assert fields["general.sampling.temp"].contents() == 0
+    assert "PARAMETER temperature 0\n" in (tmp_path / "model.Modelfile").read_text()
 
 
 def test_only_one_tensor_is_held_at_a_time(tmp_path, monkeypatch):
