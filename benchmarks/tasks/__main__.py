@@ -17,11 +17,20 @@ import click
 from benchmarks.bounds import judge, report_and_exit
 from benchmarks.job.tuning import MODEL
 from benchmarks.real_models.models import model_folder
-from benchmarks.tasks import labels, preferences, real
+from benchmarks.tasks import labels, markers, preferences, real
 
-AT_LEAST: Final = {"label_accuracy_ratio": 0.97, "dpo_margin_ratio": 0.9}
+AT_LEAST: Final = {
+    "label_accuracy_ratio": 0.97,
+    "dpo_margin_ratio": 0.9,
+    "markers_merged": 0.9,
+    "markers_adapters": 0.9,
+}
 AT_MOST: Final = {"dpo_gradient_error": 1e-4}
-_PARTS: Final = {"labels": labels.figures, "preferences": preferences.figures}
+_PARTS: Final = {
+    "labels": labels.figures,
+    "preferences": preferences.figures,
+    "markers": markers.figures,
+}
 _REAL_PARTS: Final = {
     "labels": real.labels,
     "instructions": real.instructions,
@@ -42,7 +51,7 @@ _REAL_PARTS: Final = {
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     help="For --real: a directory with banking/, instructions.json and pandalm/.",
 )
-@click.option("--only", type=click.Choice(list(_REAL_PARTS)), help="Run only this part.")
+@click.option("--only", type=click.Choice(list(_PARTS | _REAL_PARTS)), help="Run only this part.")
 @click.option("--seed", default=1, show_default=True, help="Of the generated or sampled rows.")
 @click.option(
     "--keep", type=click.Path(path_type=Path), help="A new directory for logs and exports."
@@ -63,7 +72,7 @@ def main(
     if data:
         parts = {name: partial(part, data) for name, part in _REAL_PARTS.items()}
     if only and only not in parts:
-        raise click.UsageError(f"--only {only} needs --real")
+        raise click.UsageError(f"--only {only} {'excludes' if is_real else 'needs'} --real")
     usual = ["labels", "instructions" if is_real else "preferences"]
     started_s = time.monotonic()
     found: dict[str, float] = {}
@@ -71,7 +80,8 @@ def main(
         for name in [only] if only else usual:
             folder = (keep or Path(temporary)).absolute() / name
             folder.mkdir(parents=True)
-            found |= parts[name](folder, model_folder(MODEL), seed)
+            model = markers.MODEL if name == "markers" else MODEL
+            found |= parts[name](folder, model_folder(model), seed)
     found = real.lowest_speed(found) | found
     at_least = real.AT_LEAST if is_real else AT_LEAST
     report_and_exit(found, judge(found, at_least, AT_MOST), started_s)

@@ -89,7 +89,7 @@ def instructions(data: Path, folder: Path, base: Path, seed: int) -> dict[str, f
 def preferences(data: Path, folder: Path, base: Path, seed: int) -> dict[str, float]:
     """TRL has our settings and training rows. Nothing here has a bound."""
     rows = published.pairs(data, seed)
-    _train(folder, base, rows, "--epochs", "1")  # the default for a whole dataset
+    train(folder, base, rows, "--epochs", "1")  # the default for a whole dataset
     (run,) = (stored.spec for stored in stored_runs(folder / "state"))
     assert run is not None
     located = replace(run.data.require(ExamplesSpec), pattern=str(folder / _ROWS))
@@ -149,7 +149,7 @@ def _train_both(
             "max_length": None,
         },
     }
-    ours_s = _train(folder, base, rows)
+    ours_s = train(folder, base, rows)
     trl_s = time_trl(folder / "trl", base, job, core=0)
     return {
         f"{name}_speed_to_trl": trl_s / ours_s,
@@ -160,7 +160,7 @@ def _train_both(
     }
 
 
-def _train(folder: Path, base: Path, rows: Rows, *options: str) -> float:
+def train(folder: Path, base: Path, rows: Rows, *options: str) -> float:
     """Return the seconds from the start of the command to its exit. Raises NodeError."""
     file = write_rows(folder / _ROWS, rows.training)
     places = ("-o", folder / "ours", "--state-dir", folder / "state")
