@@ -45,7 +45,8 @@ STANDS_ON = {
 """Modes that use another one, each with its reason."""
 
 KNOWS_MODES = {
-    "node/commands/create/link.py": "the link decides gossip's interval, and whether stages are copied",
+    "node/commands/create/link.py": "the link decides gossip's interval, and how stages exchange rows",
+    "node/commands/create/stage_copies.py": "a new pipeline gets copies of its stages, or is refused",
     "node/commands/create/fitting.py": "a model that fits no single machine is split into pipeline stages",
     "node/commands/create/remote_experts.py": "a new run waits for enough machines to hold its experts",
     "node/modes.py": "the registry: one line per mode",

@@ -88,6 +88,11 @@ class DataSettings(KindSettings):
         return True
 
     @property
+    def digest(self) -> str:
+        """The hash of the data that all members read, or an empty string if there is none."""
+        return ""
+
+    @property
     def shared_file(self) -> SharedFile | None:
         return None
 
@@ -129,6 +134,10 @@ class TextSpec(DataSettings):
     """Text beyond this size, in file name order, is ignored."""
     held_out: HeldOut = 0.05
     """Fraction of the text, at its end, that is used for validation."""
+
+    @property
+    def digest(self) -> str:
+        return self.sha256
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -360,6 +369,10 @@ class ShardsSpec(DataSettings):
             raise SchemaError("revision", "must be a commit of 40 hex digits")
 
     @property
+    def digest(self) -> str:
+        return self.sha256
+
+    @property
     def needs_copy(self) -> bool:
         return not self.hub
 
@@ -455,6 +468,10 @@ class ImagesSpec(PartitionSpec):
     """Path of the file."""
     sha256: Sha256
     """Hash of the file."""
+
+    @property
+    def digest(self) -> str:
+        return self.sha256
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

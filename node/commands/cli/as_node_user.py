@@ -23,10 +23,10 @@ from murmura.node.machine.host.config import settings_pinned
 from murmura.node.machine.host.node_user import NodeUser, followed, owner_of
 from murmura.node.machine.host.paths import default_state_dir
 from murmura.node.stored.exports.destination import exported_run, occupation
-from murmura.node.stored.exports.replacing import FORCE_HINT, users_files
 from murmura.node.stored.history.model_card import credits_file
+from murmura.node.stored.replacing import FORCE_HINT, users_files
 from murmura.protocols.ids import RunID
-from murmura.swarm.results.export.seals import MODELFILE_SUFFIX
+from murmura.swarm.results.export.huggingface.seals import MODELFILE_SUFFIX
 from murmura.swarm.runtime.system.calls import flush
 
 _INPUTS: Final = ("key", "restore", "data", "run_file")

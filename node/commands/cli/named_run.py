@@ -9,8 +9,8 @@ import click
 from murmura.node.commands.cli.options import print_note
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.stored.catalogue import catalogue, generated_files, is_run_name, versions_called
+from murmura.node.stored.moved_files import follow_moves
 from murmura.node.stored.run.last_run import NAMED, with_stored_run
-from murmura.node.stored.run.moved_files import follow_moves
 from murmura.node.stored.run_file.reading import written_pattern
 
 

@@ -15,7 +15,6 @@ from murmura.node.commands.create.job_time import duration_advice
 from murmura.node.commands.create.length import describe_passes
 from murmura.node.commands.create.members import efficiency_advice
 from murmura.node.commands.create.rehearsal import rehearsal_advice
-from murmura.node.errors import ConfigError
 from murmura.node.stored.forecast.disk import DiskUse
 from murmura.node.stored.forecast.memory import largest_need
 from murmura.protocols.notes import Note, Topic
@@ -47,7 +46,7 @@ def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[Note]
     yield from _optimizer_advice(run, choices, found)
     yield from _validation_advice(run, data)
     yield from duration_advice(run, choices, found)
-    yield from _disk_advice(run, choices, found)
+    yield from _disk_advice(run, found)
     yield from _busy_gpu_warning(run, found)
     yield from efficiency_advice(run, choices, found)
     yield from faster_mode_warning(run, choices, found)
@@ -112,8 +111,7 @@ def _optimizer_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterat
         )
 
 
-def _disk_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[Note]:
-    """Raises ConfigError if this node is about to start a run that it could not save."""
+def _disk_advice(run: RunSpec, found: Findings) -> Iterator[Note]:
     if (model := run.model.transformer) is None:
         return
     use = DiskUse.of(run, model, found.machine.checkpoints_kept)
@@ -121,16 +119,11 @@ def _disk_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[No
         f"Disk: about {size_text(use.state_bytes)} for the run,"
         f" and up to {size_text(use.result_bytes)} for the result"
     )
-    if use.state_bytes <= (free := found.machine.free_disk_bytes):
-        return
-    problem = f"the state directory has only {size_text(free)} free"
-    remedy = "some space, or choose another disk with `murmura new PATH --state-dir DIR`"
-    if choices.node:
-        raise ConfigError(
-            f"{problem}, and the run needs about {size_text(use.state_bytes)}",
-            f"free {remedy}. Adapters and a lower --checkpoints-kept need less",
+    if use.state_bytes > (free := found.machine.free_disk_bytes):
+        yield Topic.DISK.warning(
+            f"the state directory has only {size_text(free)} free. Free some space, or choose"
+            " another disk with `murmura new PATH --state-dir DIR`"
         )
-    yield Topic.DISK.warning(f"{problem}. Free {remedy}")  # the file may be for another machine
 
 
 def _busy_gpu_warning(run: RunSpec, found: Findings) -> Iterator[Note]:

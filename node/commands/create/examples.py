@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from murmura.node.commands.create.byte_model import CONTEXT
 from murmura.node.commands.create.choices import Choices
@@ -28,8 +28,6 @@ from murmura.swarm.inputs.model_files.folder import end_tokens
 
 if TYPE_CHECKING:
     from murmura.node.commands.create.model_folder import ModelFolder
-
-_OMISSIONS_MAX: Final = 3
 
 
 def survey_examples(
@@ -113,7 +111,7 @@ def _check_reading(report: DatasetReport, choices: Choices) -> None:
         )
     if not report.omits_most or choices.partial_data:
         return
-    omissions = "; ".join(report.omissions()[:_OMISSIONS_MAX])
+    omissions = report.first_omissions
     if not choices.confirm(f"Most of the data is left out ({omissions}). Train on the rest?"):
         raise ConfigError(
             f"most of the data would be left out ({omissions})",

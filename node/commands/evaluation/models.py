@@ -13,7 +13,7 @@ from murmura.node.commands.evaluation.staged_model import StagedModel
 from murmura.node.commands.results.model_file import target_of
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.amendments.stored_run import stored_run
-from murmura.node.stored.run.moved_files import follow_moves
+from murmura.node.stored.moved_files import follow_moves
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.chat import ChatFormat

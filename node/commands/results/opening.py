@@ -14,8 +14,8 @@ from murmura.node.errors import NodeError, file_error
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.machine.host.container import cores_available
 from murmura.node.modes import info_of
+from murmura.node.stored.moved_files import require_base
 from murmura.node.stored.run.last_run import addressed_run
-from murmura.node.stored.run.moved_files import require_base
 from murmura.node.stored.runs import amendments_of, last_spec
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID, RunID

@@ -18,7 +18,7 @@ from murmura.node.machine.control.client import open_control
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.stored.catalogue import with_stored_runs
 from murmura.node.stored.exports.options import check_options
-from murmura.node.stored.exports.result import earlier_result
+from murmura.node.stored.result import earlier_result
 from murmura.node.stored.run.snapshot import snapshot_path
 from murmura.node.stored.runs import last_spec
 from murmura.swarm.mode_info import EXPORT_OPTIONS, FORMAT_OPTIONS, ExportOptions

@@ -28,7 +28,7 @@ from murmura.node.stored.exports.destination import (
     exported_step,
     prepare_directory,
 )
-from murmura.node.stored.exports.replacing import set_aside
+from murmura.node.stored.replacing import set_aside
 from murmura.node.stored.run.versions import Version
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run import RunSpec

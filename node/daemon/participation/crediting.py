@@ -22,8 +22,8 @@ from murmura.node.stored.history.contributions import (
     write_history,
     write_ledger,
 )
+from murmura.node.stored.history.participants import read_attendance, write_attendance
 from murmura.node.stored.lifetime import Work, totals, work_elsewhere, work_of
-from murmura.node.stored.run.participants import read_attendance, write_attendance
 from murmura.node.stored.run.siblings import read_siblings
 from murmura.protocols.contributions.ledger import ENTRIES_MAX, LedgerState, Terms
 from murmura.protocols.contributions.report import REPORTED_MAX, ContributionsReport, summarize

@@ -34,7 +34,6 @@ from murmura.node.stored.exports.options import (
     lesser_model,
     no_best_model,
 )
-from murmura.node.stored.exports.replacing import keep_edits
 from murmura.node.stored.forecast.memory import (
     check_fits,
     forecasts,
@@ -42,6 +41,7 @@ from murmura.node.stored.forecast.memory import (
     room_for_activations,
 )
 from murmura.node.stored.history.model_card import write_credits
+from murmura.node.stored.replacing import keep_edits
 from murmura.node.stored.run_file.file_places import text_from_members
 from murmura.node.stored.run_file.reading import check_node_options, options_of, refused_pattern
 from murmura.protocols.divergence import HALTED

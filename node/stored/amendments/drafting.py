@@ -24,8 +24,8 @@ from murmura.node.stored.amendments.recut import capture_recut, check_recuttable
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.amendments.text import stage_own_text
 from murmura.node.stored.amendments.weights import Daemon, Rewind, capture, capture_any
+from murmura.node.stored.history.participants import participants
 from murmura.node.stored.run.membership import kept_addresses
-from murmura.node.stored.run.participants import participants
 from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.amendments.amendment import (
     CONTINUE,
@@ -73,6 +73,7 @@ class Request:
     length: NewLength | None = None
     lr: float | None = None
     data: str = ""
+    partial_data: bool = False
     context: int | None = None
     rewind: Rewind = None
     allow: tuple[PeerID, ...] = ()
@@ -312,6 +313,11 @@ class Drafter:
                 keep_split=True,
                 chat_template=old.chat is None or old.chat.template != "bare",
             )
+            if report.omits_most and not request.partial_data:
+                raise ConfigError(
+                    f"most of the data would be left out ({report.first_omissions})",
+                    "correct the data, or train on the rest with `murmura amend --partial-data`",
+                )
             stage_own_text(self.store, found.data, request.data)
         except (DataError, OSError) as error:
             raise ConfigError(str(error)) from error

@@ -19,7 +19,7 @@ from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.traits import Feature
 from murmura.swarm.inputs.model_files.folder import ABOUT, is_gguf, is_library
-from murmura.swarm.results.export.seals import STAGING
+from murmura.swarm.results.export.huggingface.seals import STAGING
 
 MODEL_FILE: Final = "model.safetensors"
 _HEADER_BYTES_MAX: Final = 16 << 20

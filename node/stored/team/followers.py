@@ -7,8 +7,8 @@ from itertools import islice
 
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.paths import Paths
+from murmura.node.stored.history.participants import Named, names_text, participants
 from murmura.node.stored.run.disk import stored_spec
-from murmura.node.stored.run.participants import Named, names_text, participants
 from murmura.node.stored.team.store import Teams
 from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.amendments.amendment import Access
@@ -57,7 +57,7 @@ def followers_text(followers: Named | None) -> str:
 
 def _has_same_files(run: RunSpec, last: RunSpec | None) -> bool:
     """Data without a hash, such as each member's own, may have changed."""
-    if last is None or not (digest := getattr(run.data, "sha256", "")):
+    if last is None or not run.data.digest:
         return False
     base, last_base = (each.model.directory and each.model.directory.sha256 for each in (run, last))
-    return digest == getattr(last.data, "sha256", "") and base == last_base
+    return run.data.digest == last.data.digest and base == last_base

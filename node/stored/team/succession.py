@@ -8,9 +8,9 @@ from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.amendments.keys import keys_in
 from murmura.node.stored.amendments.store import Store, inherit_access
+from murmura.node.stored.history.participants import Named
 from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.run.membership import Membership, kept_addresses
-from murmura.node.stored.run.participants import Named
 from murmura.node.stored.run.relay_pass import keep_pass, stored_pass
 from murmura.node.stored.run.versions import Version, keep_version, read_version
 from murmura.node.stored.team.followers import followers_of

@@ -38,7 +38,7 @@ SHOWN_BY = {
     "node/commands/create/preferences.py": ["new", "train"],
     "node/commands/create/stage_copies.py": ["new", "train"],
     "node/commands/results/shared_model.py": ["export", "chat", "serve", "eval"],
-    "node/stored/exports/replacing.py": ["export", "checkpoints export"],
+    "node/stored/replacing.py": ["export", "checkpoints export"],
     "node/commands/cli/deleting.py": ["runs rm", "runs prune", "checkpoints delete"],
     "swarm/whole_model/local_training.py": ["run", "train", "join"],
     "node/daemon/monitoring/": ["run"],

@@ -154,13 +154,6 @@ def test_it_warns_of_too_small_a_disk(job, warns):
     assert ("only 5.0 GB free" in warnings(planned, Topic.DISK)) == warns
 
 
-def test_a_node_does_not_start_a_run_that_its_disk_cannot_hold():
-    machine = replace(MACHINES["4090"], free_disk_bytes=5 * 10**9)
-    assert plan(LABELS, machine, node=NodeConfig())
-    with pytest.raises(ConfigError, match=r"only 5\.0 GB free.*\s.*--state-dir"):
-        plan(FAQ, machine, node=NodeConfig())
-
-
 @pytest.mark.parametrize("job", [LARGE, NEW])
 @pytest.mark.parametrize("mbit", [5, 1000])
 def test_plan_compares_with_the_pipeline_that_new_writes(job, mbit):

@@ -36,10 +36,10 @@ from murmura.node.stored.amendments.signing import amended_chain
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.amendments.weights import Daemon, Rewind
 from murmura.node.stored.forecast.memory import check_fits
+from murmura.node.stored.history.participants import names_text, participants
 from murmura.node.stored.members import known_members
+from murmura.node.stored.moved_files import follow_moves
 from murmura.node.stored.run.last_run import addressed_run
-from murmura.node.stored.run.moved_files import follow_moves
-from murmura.node.stored.run.participants import names_text, participants
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.allowlist import ALLOWED_MAX
@@ -98,6 +98,12 @@ class _Rewind(click.ParamType[Rewind]):
     "--data",
     metavar="PATH",
     help="Replace the data, for those that have taken part. To add text, name a directory with the old and the new.",
+)
+@click.option(
+    "--partial-data",
+    is_flag=True,
+    default=None,
+    help="With --data: train on the usable rows, even if most of the data is left out.",
 )
 @click.option(
     "--context",
@@ -236,6 +242,8 @@ def _request(given: dict[str, Any], chain: Chain, daemon: Daemon | None) -> Requ
         raise click.UsageError("pass only one of --steps, --tokens and --passes")
     if "context" in given and "data" not in given:
         raise click.UsageError("--context requires --data")
+    if "partial_data" in given and "data" not in given:
+        raise click.UsageError("--partial-data requires --data")
     if "stages" in given and "recut" not in given:
         raise click.UsageError("--stages requires --recut")
     if "recut" in given and given.keys() & {"rewind", "data", "ban", "disallow"}:

@@ -27,12 +27,12 @@ from murmura.node.machine.host.hints import EXPORTED_RUN, complete_hints
 from murmura.node.modes import info_of
 from murmura.node.stored.catalogue import Entry, catalogue, choose, handle_of
 from murmura.node.stored.checkpoints.judged import model_records
-from murmura.node.stored.exports.replacing import make_way
-from murmura.node.stored.exports.result import earlier_result
+from murmura.node.stored.moved_files import require_base
 from murmura.node.stored.removal import reserved
+from murmura.node.stored.replacing import make_way
+from murmura.node.stored.result import earlier_result
 from murmura.node.stored.run import model_store
 from murmura.node.stored.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders
-from murmura.node.stored.run.moved_files import require_base
 from murmura.node.stored.run.siblings import node_folders
 from murmura.node.stored.runs import stored_runs
 from murmura.protocols.run import StartSpec

@@ -32,7 +32,7 @@ from murmura.node.commands.results.stored_export import export_file, export_last
 from murmura.node.errors import ConfigError, NodeError
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.machine.host.paths import Paths
-from murmura.node.stored.exports.result import earlier_result
+from murmura.node.stored.result import earlier_result
 from murmura.node.stored.run.snapshot import snapshot_path
 from murmura.node.stored.runs import state_dir_of
 from murmura.protocols.run.data import LocalFiles

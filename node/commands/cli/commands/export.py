@@ -36,9 +36,9 @@ from murmura.node.stored.catalogue import catalogue, handle_of
 from murmura.node.stored.exports.destination import prepare_directory
 from murmura.node.stored.exports.hub import Repository
 from murmura.node.stored.exports.options import LESSER_MODEL
-from murmura.node.stored.exports.replacing import make_way
+from murmura.node.stored.moved_files import follow_moves
+from murmura.node.stored.replacing import make_way
 from murmura.node.stored.run.last_run import addressed_run
-from murmura.node.stored.run.moved_files import follow_moves
 from murmura.node.stored.run.snapshot import snapshot_path
 from murmura.node.stored.run.versions import job_runs
 from murmura.node.stored.runs import last_spec

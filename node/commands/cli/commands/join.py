@@ -33,10 +33,10 @@ from murmura.node.machine.host.files import write_atomically
 from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.machine.host.screen import Screen
 from murmura.node.machine.lifecycle.hub_limits import startup_meter
+from murmura.node.stored.moved_files import follow_moves
 from murmura.node.stored.run.last_flags import restored_flags
 from murmura.node.stored.run.last_run import UNCONFIRMED, with_last_start
 from murmura.node.stored.run.membership import read_invite
-from murmura.node.stored.run.moved_files import follow_moves
 from murmura.node.stored.team.entering import with_team_run
 from murmura.protocols.invite import PREFIX, is_invite
 from murmura.protocols.shown import shown

@@ -103,8 +103,8 @@ def selected_run(
     start_over: bool = False,
 ) -> tuple[EffectiveSettings, RunSpec | None]:
     """Complete the settings, and check them against their run file, if any. Raises NodeError."""
+    from murmura.node.stored.moved_files import follow_moves
     from murmura.node.stored.run.last_run import last_run_of, with_last_run
-    from murmura.node.stored.run.moved_files import follow_moves
     from murmura.node.stored.team.entering import is_team_run, with_team_run
 
     follow_moves(effective.paths, last_run_of(effective.paths))

@@ -13,6 +13,7 @@ from murmura.protocols.shown import counted, shown
 
 _REASONS_MAX: Final = 20
 _SOURCES_MAX: Final = 3
+_OMISSIONS_MAX: Final = 3
 _COLUMNS_MAX: Final = 256
 _TEXT_MAX: Final = 600
 
@@ -116,6 +117,10 @@ class DatasetReport:
     @property
     def omits_most(self) -> bool:
         return 2 * self._skipped.total > self._rows or self._bytes_lost > self._bytes_read
+
+    @property
+    def first_omissions(self) -> str:
+        return "; ".join(self.omissions()[:_OMISSIONS_MAX])
 
     def columns_used_as(self, use: str) -> list[str]:
         """Return the columns that became a part of the examples, such as `prompt` or `answer`."""

@@ -26,8 +26,8 @@ from murmura.swarm.results.export.gguf.modelfile import modelfile_of
 from murmura.swarm.results.export.gguf.vocabulary import add_special_tokens, add_vocabulary
 from murmura.swarm.results.export.huggingface.precision import converted
 from murmura.swarm.results.export.huggingface.saving import default_dtype, trained_format
+from murmura.swarm.results.export.huggingface.seals import MODELFILE_SUFFIX, sealed
 from murmura.swarm.results.export.huggingface.trained import TrainedModel
-from murmura.swarm.results.export.seals import MODELFILE_SUFFIX, sealed
 from murmura.swarm.runtime.state.files import replacing, write_all
 
 _TENSOR_TYPES: Final = {"float32": "F32", "float16": "F16", "bfloat16": "BF16"}

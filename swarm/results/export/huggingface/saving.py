@@ -59,9 +59,9 @@ from murmura.swarm.results.export.huggingface.composite import as_published
 from murmura.swarm.results.export.huggingface.config import export_config
 from murmura.swarm.results.export.huggingface.extras import ExtraTensors
 from murmura.swarm.results.export.huggingface.precision import check_dtype, converted, stored_dtype
+from murmura.swarm.results.export.huggingface.seals import SEALS, STAGING, seals_of
 from murmura.swarm.results.export.huggingface.shards import write_shards
 from murmura.swarm.results.export.huggingface.trained import TrainedModel
-from murmura.swarm.results.export.seals import SEALS, STAGING, seals_of
 from murmura.swarm.runtime.state.files import replacing, write_all
 
 log = logging.getLogger(__name__)

@@ -16,8 +16,8 @@ from murmura.swarm.inputs.model_files.folder import INDEX, weights_among
 from murmura.swarm.results.export.huggingface.composite import WithEncoders
 from murmura.swarm.results.export.huggingface.extras import ExtraTensors
 from murmura.swarm.results.export.huggingface.precision import converted
+from murmura.swarm.results.export.huggingface.seals import STAGING
 from murmura.swarm.results.export.huggingface.trained import TrainedModel
-from murmura.swarm.results.export.seals import STAGING
 from murmura.swarm.runtime.state.files import replacing
 from murmura.swarm.runtime.state.tensor_file import write_safetensors
 from murmura.swarm.runtime.tensors.wire import spec_of

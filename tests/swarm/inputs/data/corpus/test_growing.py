@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from murmura.node.errors import ConfigError
 from murmura.node.stored.amendments.drafting import Drafter, Request
 from murmura.node.stored.amendments.store import Store
 from murmura.protocols.run.security import SecuritySpec
@@ -20,12 +21,12 @@ def splits(run, data, folder):
     return [{tuple(corpus.read(s)) for s in part} for part in (corpus.training, corpus.validation)]
 
 
-def amended(run, data, folder):
+def amended(run, data, folder, **options):
     store = Store(folder, run)
     drafter = Drafter(
         store=store, chain=store.newest(), daemon=None, me=OWNER, members=frozenset(), say=print
     )
-    return drafter.draft(Request(data=str(data), rewind=0)).phase.applied_to(run)
+    return drafter.draft(Request(data=str(data), rewind=0, **options)).phase.applied_to(run)
 
 
 def write_document(path, numbers):
@@ -51,6 +52,18 @@ def test_added_data_moves_no_sequence_between_the_splits(tmp_path, tuned, own):
         assert set() < old < grown
     assert not after[0] & after[1]
     assert len(list(tmp_path.glob("tokens-*"))) == (0 if own else 1)
+
+
+def test_an_amendment_does_not_leave_out_most_of_its_data_unless_told_to(tmp_path):
+    data = tmp_path / "faq.jsonl"
+    write_rows(data, faq(100))
+    run = new(data, make_folder(tmp_path / "model"))
+    run = replace(run, security=SecuritySpec(owner_key=str(OWNER)))
+    rows = faq(300)
+    write_rows(data, rows[:120] + [row | {"answer": ""} for row in rows[120:]])
+    with pytest.raises(ConfigError, match=r"(?s)180 of 300 rows left out.*--partial-data"):
+        amended(run, data, tmp_path)
+    assert amended(run, data, tmp_path, partial_data=True).data != run.data
 
 
 def test_a_run_without_the_key_keeps_its_id_and_its_sampling(tmp_path):

@@ -32,7 +32,7 @@ from murmura.node.stored.runs import read_stored
 from murmura.protocols.errors import DataError
 from murmura.protocols.ids import RunID
 from murmura.swarm.inputs.model_files.folder import is_gguf, is_library
-from murmura.swarm.results.export.seals import MODELFILE_SUFFIX, edited_files, is_sealed
+from murmura.swarm.results.export.huggingface.seals import MODELFILE_SUFFIX, edited_files, is_sealed
 from murmura.swarm.runtime.state.final import write_final
 from murmura.swarm.runtime.state.inventory import StoredRun
 
