@@ -33,7 +33,7 @@ def check_tuning(checkpoint: Checkpoint, folder: Path, *, stages: int, bits: int
     stages = 1 if checkpoint.no_pipeline else stages
     base = write_shrunken(checkpoint, folder / "base")
     options = ["--no-rehearse", *(["--stages", str(stages)] if stages > 1 else [])]
-    options += ["--lora", "4", "--base-bits", str(bits)] if bits else []
+    options += ["--lora", "4", "--base-bits", str(bits)] if bits else ["--all-weights"]
     run = new(str(base), folder, *options)
     parts = [build_stage(run.model, stages, stage, 0) for stage in range(stages)]
     model = torch.nn.Sequential(*parts)

@@ -150,7 +150,7 @@ KINDS: Final = {
     ),
     "pipeline, all weights": replace(
         _PIPELINE,
-        options="--model base --stages 2 --context 16 --batch 2",
+        options="--model base --all-weights --stages 2 --context 16 --batch 2",
         base={"num_hidden_layers": 2},
         layer_s=1.5,
     ),

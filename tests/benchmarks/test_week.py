@@ -32,6 +32,7 @@ MODIFIERS = {
     "force",
     "json",
     "key",
+    "partial-data",
     "run",
     "runtime-dir",
     "stages",

@@ -20,7 +20,7 @@ def test_a_joiner_with_neither_model_nor_text_takes_the_model_home(machines, spl
     new, start, invite, join, export, evaluate = commands("docs/runs.md", SECTION)
     founder, joiner = machines
     faq, base = write_faq(founder), write_chat_model(founder)
-    created = founder.attempt(f"{new} --teach skill" + " --stages 2" * split)
+    created = founder.attempt(f"{new} --teach skill" + " --stages 2 --all-weights" * split)
     assert created.returncode == 0, created.stderr
     check_report(created.stderr)
     run_file = edit_run_file(founder, steps=35, peers_to_start=2)

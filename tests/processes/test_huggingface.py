@@ -16,7 +16,9 @@ from tests.processes.fine_tuning import trained
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.parametrize("flags", [(), ("--stages", "2")], ids=["collective", "pipeline"])
+@pytest.mark.parametrize(
+    "flags", [(), ("--stages", "2", "--all-weights")], ids=["collective", "pipeline"]
+)
 def test_a_model_folder_is_tuned_with_a_friend_who_has_nothing(
     tmp_path: Path, flags: tuple[str, ...]
 ) -> None:

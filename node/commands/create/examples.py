@@ -116,8 +116,8 @@ def _check_reading(report: DatasetReport, choices: Choices) -> None:
         raise ConfigError(
             f"most of the data would be left out ({omissions})",
             "to train on the rest, use `murmura new PATH --partial-data`. Otherwise correct the"
-            " data, or read it differently with --prompt-column and --answer-column, --split or"
-            " --context",
+            " data, or read it differently, as with `murmura new PATH --prompt-column NAME"
+            " --answer-column NAME`",
         )
 
 

@@ -316,7 +316,8 @@ class Drafter:
             if report.omits_most and not request.partial_data:
                 raise ConfigError(
                     f"most of the data would be left out ({report.first_omissions})",
-                    "correct the data, or train on the rest with `murmura amend --partial-data`",
+                    "correct the data, or train on the rest with"
+                    " `murmura amend --data PATH --partial-data`",
                 )
             stage_own_text(self.store, found.data, request.data)
         except (DataError, OSError) as error:

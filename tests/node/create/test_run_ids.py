@@ -26,4 +26,4 @@ def test_a_command_line_gives_its_recorded_run(inputs, arguments):
 
 def test_every_option_has_a_recorded_case():
     flags = {flag for option in command.params for flag in (option.opts[0], *option.secondary_opts)}
-    assert flags - set(" ".join(RUN_IDS).split()) == {"text"}
+    assert flags - {"text"} - set(" ".join(RUN_IDS).split()) == set()

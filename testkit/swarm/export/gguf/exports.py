@@ -10,6 +10,7 @@ from testkit.swarm.huggingface.folders import transformers
 
 
 def tuned(base, *, stages=0, **options):
+    options["all_weights"] = not options.get("rank")
     run = new(write_rows(base.parent / "faq.jsonl", faq(3)), base, stages=stages, **options)
     return run, perturbed(run, stages or 1)[0]
 

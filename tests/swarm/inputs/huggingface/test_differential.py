@@ -61,7 +61,7 @@ def test_training_and_generation_equal_the_library(tmp_path, family):
         base = write_family(family, tmp_path / "plain", output_router_logits=False)
         library = transformers.AutoModelForCausalLM.from_pretrained(base)
     library.lm_head.weight = torch.nn.Parameter(library.lm_head.weight.detach().clone())
-    pipeline = new(data, base, stages=3, edit={"microbatches": 2})
+    pipeline = new(data, base, stages=3, all_weights=True, edit={"microbatches": 2})
     assert_equal(pipeline_gradients(pipeline), library_gradients(library, examples))
 
     for _ in range(run.training.steps):

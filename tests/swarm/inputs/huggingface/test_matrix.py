@@ -120,7 +120,7 @@ def test_stages(name, base, data, tmp_path, rank):
         with pytest.raises(ConfigError, match=NO_PIPELINE[name]):
             new(data, base, stages=3, rank=rank)
         return
-    options = {"rank": rank, "base_bits": 32} if rank else {}
+    options = {"rank": rank, "base_bits": 32} if rank else {"all_weights": True}
     run = new(data, base, stages=3, edit={"microbatches": 2}, **options)
     assert pipeline_gradients(run)[0] == pytest.approx(library_loss(name, base), abs=1e-4)
     parameters, logits = perturbed(run, 3)
@@ -131,7 +131,7 @@ def test_stages(name, base, data, tmp_path, rank):
 
 @pytest.mark.parametrize("name", sorted(CURRENT.keys() - NO_PIPELINE), indirect=True)
 def test_generation_through_stages(name, base, data):
-    run = new(data, base, stages=3)
+    run = new(data, base, stages=3, all_weights=True)
     check_cached(base)
     stages = [build_stage(run.model, 3, stage, 0).eval() for stage in range(3)]
     caches, x, found = list(map(DecoderCache, stages)), TOKENS, []

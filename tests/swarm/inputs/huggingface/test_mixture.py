@@ -67,7 +67,7 @@ def test_the_loss_is_the_librarys_for_each_layer_and_sequence():
 )
 def test_three_stages_compute_the_gradient_of_one_process(tmp_path, rows, options, microbatches):
     edit = {"microbatches": microbatches, "balance": 1.0}
-    run = new_mixture(tmp_path, rows, stages=3, edit=edit, **options)
+    run = new_mixture(tmp_path, rows, stages=3, all_weights=True, edit=edit, **options)
     loss, gradients = whole_gradients(run)
     assert_equal(pipeline_gradients(run), (loss, gradients))
     assert_equal(whole_gradients(run, budget=0), (loss, gradients))

@@ -35,7 +35,7 @@ OPTIONS = {
     "rehearsal": "faq.jsonl --model dense --lora 4 --teach facts",
     "four bits": "text.txt --model dense --lora 4 --base-bits 4 --context 32",
     "mixture": "text.txt --model mixture --lora 4 --context 32",
-    "all weights": "text.txt --model dense --context 32",
+    "all weights": "text.txt --model dense --all-weights --context 32",
 }
 
 

@@ -32,6 +32,8 @@ from testkit.swarm.data.corpus.runs import new
 from testkit.swarm.export.gguf.exports import write_mixture
 from tests.swarm.training.rehearsal.runs import tuned
 
+pytestmark = pytest.mark.filterwarnings("ignore:.*tie_word_embeddings")
+
 TOKENS = torch.arange(3, 20)[None]
 
 

@@ -129,9 +129,10 @@ def test_texts_get_no_template_and_are_dropped_if_cut_before_they_differ(tmp_pat
     assert "1 of 2 rows left out" in capsys.readouterr().err
 
 
-def test_a_run_that_cannot_use_the_rejected_answers_says_so(data, base, capsys):
-    assert not new(data, base, experts=True).teaches_preferences
-    assert "Warning: the rejected answers are not used" in capsys.readouterr().err
+def test_a_run_that_cannot_use_the_rejected_answers_is_refused(data, base):
+    with pytest.raises(ConfigError, match=r"(?s)rejected answers would not be used.*--teach skill"):
+        new(data, base, experts=True)
+    assert not new(data, base, experts=True, teach="skill").teaches_preferences
     with pytest.raises(ConfigError, match="cannot learn from preference pairs"):
         new(data, base, experts=True, teach="preferences")
 

@@ -16,6 +16,7 @@ def run_with(tmp_path_factory):
 
     @functools.cache
     def run_with(**options):
+        options["all_weights"] = options.get("rank") == 0
         if options.get("mode") == "moe":
             model = write_mixture(folder / "moe", num_hidden_layers=2, num_experts=4)
             return new(data, model, **options)

@@ -31,4 +31,4 @@ def predictions(network, row):
 def assert_close(found, wanted):
     assert found.keys() == wanted.keys()
     for name, gradient in wanted.items():
-        assert (found[name] - gradient).norm() < 0.03 * gradient.norm(), name
+        assert (found[name] - gradient).norm() <= 0.03 * gradient.norm(), name
