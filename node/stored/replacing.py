@@ -26,7 +26,7 @@ from murmura.node.errors import ConfigError, NodeError, file_error
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.exports.collected import CollectedModel
 from murmura.node.stored.exports.destination import exported_run, fingerprint, occupation
-from murmura.node.stored.history.model_card import credits_file
+from murmura.node.stored.history.model_card import CARD, credits_file, is_section_edited
 from murmura.node.stored.run.versions import Version, job_runs, other_versions
 from murmura.node.stored.runs import read_stored
 from murmura.protocols.errors import DataError
@@ -66,6 +66,8 @@ def users_files(path: Path) -> Iterator[Path]:
         for folder in path.iterdir() if is_library(path) else [path]:
             with suppress(DataError):
                 yield from edited_files(folder)
+            if (card := folder / CARD).is_file() and is_section_edited(card.read_bytes()):
+                yield card
         return
     if is_gguf(path):
         modelfile = path.with_suffix(MODELFILE_SUFFIX)

@@ -81,6 +81,13 @@ def test_a_repeated_export_keeps_the_files_that_the_user_has_edited():
                 assert text in contents().values()
         assert len(list(Path("out").rglob("*.kept*"))) == 4
 
+        card = Path("out/tuned/README.md")
+        card.write_bytes(card.read_bytes().replace(b"\n", b"\r\n") + b"A note below.")
+        assert "kept as" not in (await owner.murmura("export out/tuned")).stderr
+        card.write_bytes(text := card.read_bytes().replace(b"- Steps:", b"- A note within. Steps:"))
+        await owner.output("export out/tuned")
+        assert card.with_name("README.md.kept").read_bytes() == text != card.read_bytes()
+
     play(scenario)
 
 

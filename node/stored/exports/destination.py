@@ -27,7 +27,7 @@ _GGUF_RUN: Final = re.compile(rb"murmura\.run_id.{12}([0-9a-f]{64})", re.DOTALL)
 """The key is followed by its value's type and length."""
 _GGUF_STEP: Final = re.compile(rb"murmura\.step.{4}(.{8})", re.DOTALL)
 _UNREADABLE: Final = (OSError, KeyError, TypeError, ValueError, RecursionError)
-_ANOTHER: Final = "choose another path, or delete it first"
+_ANOTHER: Final = "choose another path, or move it away first"
 
 
 def exported_run(path: Path) -> RunID | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 from collections.abc import Iterator, Mapping
@@ -24,6 +25,13 @@ from murmura.swarm.inputs.model_files.folder import ADAPTER_CONFIG
 
 _BEGIN: Final = b"<!-- murmura:begin (each export replaces this section) -->"
 _END: Final = b"<!-- murmura:end -->"
+_SECTION: Final = re.compile(
+    rb"^%s\r?$(?:(?!^%s).)*?^%s" % (re.escape(_BEGIN), re.escape(_BEGIN), re.escape(_END)),
+    re.DOTALL | re.MULTILINE,
+)
+"""Only whole lines are markers, and no name can be a whole line."""
+_CHECKSUM: Final = b"\n<!-- murmura:checksum "
+CARD: Final = "README.md"
 _BASE_FROM_PEERS: Final = (
     "these adapters refer to the base model in this node's state directory: to use the model"
     " elsewhere, or after deleting the run, export it with `murmura export PATH --merged`, or get"
@@ -83,17 +91,32 @@ def _adapter_warnings(facts: Mapping[str, Any]) -> Iterator[str]:
         )
 
 
+def is_section_edited(card: bytes) -> bool:
+    """Tell whether a card's generated section differs from its checksum, if it has one."""
+    if (section := _SECTION.search(card.replace(b"\r\n", b"\n"))) is None:
+        return False
+    text, checksum, _ = section[0].rpartition(_CHECKSUM)
+    return bool(checksum) and section[0] != _closed(text)
+
+
+def _closed(text: bytes) -> bytes:
+    return b"%s%s%s -->\n%s" % (
+        text,
+        _CHECKSUM,
+        hashlib.sha256(text).hexdigest()[:16].encode(),
+        _END,
+    )
+
+
 def _write_card(folder: Path, facts: Mapping[str, Any]) -> None:
     """Keep whatever the user has written around the generated section."""
-    card = folder / "README.md"
+    card = folder / CARD
     library = "peft" if (folder / ADAPTER_CONFIG).exists() else "transformers"
     base = f"base_model: {json.dumps(name)}\n" if (name := facts.get("base_hub_name")) else ""
     header = f"---\n{base}library_name: {library}\npipeline_tag: text-generation\ntags:\n- murmura\n---\n"
     old = card.read_bytes() if card.exists() else header.encode()
-    # Only whole lines are markers, and no name can be a whole line.
-    marked = rb"^%s\r?$(?:(?!^%s).)*?^%s" % (re.escape(_BEGIN), re.escape(_BEGIN), re.escape(_END))
-    section = b"\n\n".join((_BEGIN, "\n".join(_lines(facts)).encode(), _END))
-    new, found = re.subn(marked, lambda _: section, old, count=1, flags=re.DOTALL | re.MULTILINE)
+    section = _closed(b"%s\n\n%s\n" % (_BEGIN, "\n".join(_lines(facts)).encode()))
+    new, found = _SECTION.subn(lambda _: section, old, count=1)
     text = new if found else old + b"\n" + section + b"\n"
     write_atomically(card, text, mode=folder.stat().st_mode & 0o666)
 

@@ -1,5 +1,6 @@
 """The model card, as a Markdown renderer reads it."""
 
+import re
 import tomllib
 from dataclasses import replace
 from types import SimpleNamespace
@@ -9,7 +10,7 @@ import yaml
 from markdown_it import MarkdownIt
 
 from murmura.node.stored.history.contributions import unit_of
-from murmura.node.stored.history.model_card import write_credits
+from murmura.node.stored.history.model_card import is_section_edited, write_credits
 from murmura.protocols.contributions.report import Entry, summarize
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import HuggingFaceSpec
@@ -42,7 +43,11 @@ def test_another_export_keeps_what_the_user_has_written(tmp_path):
     name = "<!-- murmura:end -->"
     edited = f"Before\n{card(tmp_path, name)}After\n"
     (tmp_path / "README.md").write_text(edited)
-    assert card(tmp_path, name, samples=20) == edited.replace("1,280", "2,560")
+    again = card(tmp_path, name, samples=20)
+    checksum = re.compile("checksum [0-9a-f]+")
+    assert checksum.sub("", again) == checksum.sub("", edited).replace("1,280", "2,560")
+    assert not is_section_edited(again.encode())
+    assert is_section_edited(again.replace("2,560", "2,561").encode())
 
 
 def test_a_scripts_work_is_counted_in_steps():

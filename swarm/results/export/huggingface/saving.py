@@ -185,7 +185,7 @@ def _check_export(path: Path, source: Path, *, adapts: bool) -> None:
         held, suffix = ("a full model", "adapters") if adapts else ("LoRA adapters", "merged")
         raise DataError(
             f"{path} already contains an export in another form ({held}): export to a different directory, such as"
-            f" {path}-{suffix}, or delete {path} first"
+            f" {path}-{suffix}"
         )
     if adapts and selects_hub_kernel(read_json(source / CONFIG)):
         raise DataError(
