@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -20,17 +21,21 @@ from murmura.swarm.inputs.model_files.folder import check_files
 from murmura.swarm.inputs.model_files.moved import new_model_places, new_places
 
 
-def follow_moves(paths: Paths, run_id: RunID | None, named_base: str = "") -> None:
+def follow_moves(
+    paths: Paths, run_id: RunID | None, named_base: str = "", *, near: Sequence[Path] = ()
+) -> None:
     """Record where the files are now, if they can be found.
 
     Args:
       named_base: a directory that the user has given. Raises ConfigError if it has another model.
+      near: directories to search besides the working one.
     """
     if run_id is None or (run := stored_spec(paths.run_dir(run_id), run_id)) is None:
         return
+    near = [*near, *_working_directory()]
     if model := run.model.directory:
-        _follow_base(paths.run_dir(run_id), model, named_base)
-    _follow_data(paths, run)
+        _follow_base(paths.run_dir(run_id), model, named_base, near)
+    _follow_data(paths, run, near)
 
 
 def require_base(paths: Paths, run_id: RunID | None) -> None:
@@ -48,7 +53,7 @@ def _has_lost_base(folder: Path) -> bool:
     return link.is_symlink() and not (link.exists() or model_store.is_downloaded(folder))
 
 
-def _follow_base(folder: Path, model: ModelDirectory, named: str) -> None:
+def _follow_base(folder: Path, model: ModelDirectory, named: str, near: Sequence[Path]) -> None:
     link = folder / MODEL
     if named:
         place = Path(named).expanduser().absolute()
@@ -59,7 +64,7 @@ def _follow_base(folder: Path, model: ModelDirectory, named: str) -> None:
         if not model_store.is_downloaded(folder):
             link_file(link, place)
     elif _has_lost_base(folder):
-        places = new_model_places(link.readlink(), _working_directory())
+        places = new_model_places(link.readlink(), near)
         if found := next((place for place in places if _is_base(place, model)), None):
             link_file(link, found)
 
@@ -70,7 +75,7 @@ def _is_base(place: Path, model: ModelDirectory) -> bool:
     return False
 
 
-def _follow_data(paths: Paths, run: RunSpec) -> None:
+def _follow_data(paths: Paths, run: RunSpec, near: Sequence[Path]) -> None:
     """A member's own data has no hash, so it is never guessed."""
     old = Path(last_data_of(paths, run.run_id))
     if not (run.data.shared_file and old.is_absolute()) or os.path.exists(old):
@@ -79,7 +84,7 @@ def _follow_data(paths: Paths, run: RunSpec) -> None:
     from murmura.swarm.inputs.kinds.opening import text_mismatch  # loads numpy
 
     run = stored_run(paths, run.run_id) or run
-    for place in new_places(old, _working_directory()):
+    for place in new_places(old, near):
         if place.name == old.name and not text_mismatch(run.data, str(place)):
             keep_data_place(paths, run.run_id, place)
             return

@@ -6,7 +6,10 @@ from pathlib import Path
 import pytest
 
 from murmura.node import exit_codes
+from murmura.node.machine.host.paths import KEPT_RUN
 from murmura.node.stored.exports.destination import exported_run, exported_step
+from murmura.node.stored.run_file.reading import read_run_file
+from testkit.swarm.huggingface.families import write_family
 from testkit.world.exports import model_hash
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play
@@ -108,6 +111,29 @@ def test_a_run_that_is_merely_longer_continues(has_record):
         assert "has finished already" in await job.train(longer)
         assert "since been extended" in await job.train(f"{SHORT} --lr 0.01", exit_codes.CONFIG)
         assert len(await job.runs()) == 1
+
+    play(scenario)
+
+
+@pytest.mark.guard
+def test_a_job_continues_after_its_folder_and_its_base_have_moved():
+    async def scenario(world):
+        job = Job(world)
+        base = write_family("smollm2", job.owner.files / "base", num_hidden_layers=1)
+        tuning = "--lora 2 --batch 4 --lr 0.01 -o tuned"
+        await job.train(f"--model {base} {tuning} --tokens 256")
+        first = read_run_file(next(job.owner.state_dir.glob(f"runs/*/{KEPT_RUN}")))
+        Path("far/away").mkdir(parents=True)
+        base = base.rename("far/away/renamed")
+        job.data = job.owner.files.rename("far/project") / job.data.name
+        longer = f"--model {base} {tuning} --tokens 512"
+        assert "8 steps instead of 4" in await job.train(longer)
+        assert exported_step(Path("tuned"), first) == 8
+        assert "has finished already" in await job.train(longer)
+        for number in (2, 3):
+            job.write(number)
+            assert f"Version {number} of notes" in await job.train(longer)
+        assert exported_run(Path("tuned-v1")) == first.run_id
 
     play(scenario)
 

@@ -21,6 +21,7 @@ from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.amendments.signing import extend_stopped
 from murmura.node.stored.catalogue import catalogue
+from murmura.node.stored.moved_files import follow_moves
 from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.run.last_run import last_data_of, was_generated
 from murmura.node.stored.run.membership import kept_addresses
@@ -28,7 +29,6 @@ from murmura.node.stored.run.versions import (
     Version,
     job_of,
     keep_version,
-    read_version,
     stored_versions,
 )
 from murmura.node.stored.run_file.reading import read_run_file
@@ -39,6 +39,8 @@ from murmura.protocols.shown import listed
 
 _LENGTH: Final = frozenset(("--epochs", "--tokens", "--hours"))
 _RATE: Final = "--learning-rate"
+_MODEL: Final = "--model"
+"""Its value is no change if it only names the same files in another place."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,8 +102,7 @@ def decide(command: Command, paths: Paths, plan: Callable[[], object]) -> Decisi
 
 def _versions_of(paths: Paths, place: str, run: RunSpec) -> list[Version]:
     """Runs of this job that have no record, as from an earlier release, get the next numbers."""
-    known = read_version(paths.run_dir(run.run_id), run.run_id)  # the data may have been moved
-    job = known.job if known else job_of(place, run)
+    job = _stored_job(paths, place, run) or job_of(place, run)
     versions = [version for version in stored_versions(paths) if version.job == job]
     places = {Path(each).expanduser().absolute() for each in (place, run.data.pattern)}
     unrecorded = {
@@ -117,10 +118,26 @@ def _versions_of(paths: Paths, place: str, run: RunSpec) -> list[Version]:
     return versions
 
 
+def _stored_job(paths: Paths, place: str, run: RunSpec) -> str:
+    """Return the job of this run, or else the one whose data is at this place, even after a move."""
+    versions = stored_versions(paths)
+    job = job_of(place, run)
+    jobs = [version.job for version in versions if version.run == run.run_id]
+    jobs += (version.job for version in versions if version.job == job)
+    near = [Path(each).expanduser().absolute().parent for each in (place, run.model.folder) if each]
+    for version in reversed(versions):
+        old = stored_spec(paths.run_dir(version.run), version.run)
+        if old and old.name == run.name:
+            follow_moves(paths, version.run, near=near)
+            if (data := last_data_of(paths, version.run)) and job_of(data, old) == job:
+                jobs.append(version.job)
+    return next(iter(jobs), "")
+
+
 def _following(versions: Sequence[Version], place: str, run: RunSpec) -> Version:
     return Version(
         run=run.run_id,
-        job=job_of(place, run),
+        job=versions[-1].job if versions else job_of(place, run),
         number=1 + max((version.number for version in versions), default=0),
         created_unix_s=unix_s(),
         turn=versions[-1].turn + 1 if versions else 0,
@@ -161,13 +178,12 @@ def _was_amended_to(command: Command, new: RunSpec, version: Version, old: Store
     """Tell whether amendments have given a run the data, or the length and rate, of this command."""
     if old.run.amendment is None or not _has_same_inputs(command, new, old.run):
         return False
-    if version.options == command.options:
-        return True
     has_rate = new.optimizer.lr == old.run.optimizer.lr
     is_as_asked = has_rate and abs(_steps_in(old.run, new) - old.run.training.steps) <= 1
     if version.options is None:
         return is_as_asked
-    return is_as_asked and _changed(version.options, command.options) <= {*_LENGTH, _RATE}
+    changed = _changed(version.options, command.options) - {_MODEL}
+    return not changed or (is_as_asked and changed <= {*_LENGTH, _RATE})
 
 
 def _extension(
@@ -182,7 +198,7 @@ def _extension(
     if last.options is None:
         is_only_length = _settings_of(new) == _settings_of(old.run)
     else:
-        changed = _changed(last.options, command.options)
+        changed = _changed(last.options, command.options) - {_MODEL}
         is_only_length = bool(changed) and changed <= _LENGTH
     steps = _steps_in(old.run, new)
     if not is_only_length or steps <= old.run.training.steps:
@@ -218,7 +234,7 @@ def _changes(command: Command, new: RunSpec, last: Version, old: RunSpec | None)
         yield "changed data"
     before = last.options
     changed = set() if before is None else _changed(before, command.options)
-    if old and _base_of(old) != _base_of(new) and not changed & {"--model", "--size"}:
+    if old and _base_of(old) != _base_of(new) and not changed & {_MODEL, "--size"}:
         yield "a changed model"
     for flag in sorted(changed):
         if flag not in command.options:
