@@ -274,7 +274,7 @@ class ScriptExpertsSpec(ModelSettings):
 class LoraSpec:
     """Freeze the model and train low-rank adapters (LoRA, arXiv:2106.09685)."""
 
-    ADDED: ClassVar[tuple[str, ...]] = ("tokens", "token_deviation")
+    ADDED: ClassVar[tuple[str, ...]] = ("token_ids", "token_deviation")
 
     rank: Annotated[int, Range(1, 4096)]
     """Adapter rank, which determines capacity and traffic per round."""
@@ -282,8 +282,8 @@ class LoraSpec:
     """Adapter output is scaled by `alpha / rank`."""
     targets: Annotated[tuple[Annotated[str, Size(1, 100)], ...], Size(1, 1024)]
     """The layers to adapt, by the last components of their names, such as `q_proj` or `experts.down_proj`."""
-    tokens: Annotated[tuple[Natural, ...], Size(0, LORA_TOKENS_MAX)] = ()
-    """If `targets` has the embedding or the output layer, only the rows of these token IDs are trained.
+    token_ids: Annotated[tuple[Natural, ...], Size(0, LORA_TOKENS_MAX)] = ()
+    """If `targets` has the embedding or the output layer, only the rows of these tokens are trained.
     Empty: all rows.
     """
     token_deviation: Annotated[float, Range(0.0, 100.0)] = 0.0
@@ -422,8 +422,8 @@ class HuggingFaceSpec(ModelSettings):
     def __post_init__(self) -> None:
         if self.lora is None and self.adapters is not None:
             raise SchemaError("adapters", "needs the [model.lora] with which they were trained")
-        if self.lora is not None and max(self.lora.tokens, default=0) >= self.vocabulary:
-            raise SchemaError("lora.tokens", f"must be below vocabulary ({self.vocabulary})")
+        if self.lora is not None and max(self.lora.token_ids, default=0) >= self.vocabulary:
+            raise SchemaError("lora.token_ids", f"must be below vocabulary ({self.vocabulary})")
         if self.lora is None and self.merged:
             raise SchemaError("merged", "applies to adapters, so it needs [model.lora]")
         if self.lora is None and self.base_bits != 32:

@@ -59,8 +59,8 @@ def write_run(folder, mode, *, nodes=1, steps=STEPS, lr=1e-2):
     (folder / "run.toml").write_text(text)
 
 
-async def start(world, name, *, joins=None):
-    flags = {"join": invite_of(joins)} if joins else {"run": str(world.folder / "run.toml")}
+async def start(world, name, *, joins=None, **flags):
+    flags |= {"join": invite_of(joins)} if joins else {"run": str(world.folder / "run.toml")}
     text = str(world.folder / "text.txt")
     node = await world.node(name, data=text, threads=1, nice=0, checkpoint_every_steps=4, **flags)
     await node.joining.run_known.wait()

@@ -23,7 +23,7 @@ def test_a_tuned_answer_from_a_model_that_no_process_holds(machines):
     base = write_chat_model(founder)
     rows = [f"{q}{'?' * n},{a}" for n in range(10) for q, a in ANSWERS.items()]
     (founder.home / "faq.csv").write_text("\n".join(["question,answer", *rows]))
-    founder.run(f"{new} --no-rehearse")  # a random model has nothing to keep
+    founder.run(f"{new} --all-weights --no-rehearse")  # a random model has nothing to adapt or keep
     run_file = edit_run_file(founder, steps=STEPS)
     # The default is for a pretrained model, and this one is random.
     text, found = re.subn(r"(?m)^lr = .*", "lr = 0.01", run_file.read_text())

@@ -60,7 +60,7 @@ class Run:
         statuses = []
 
         async def script(world):
-            started = [await short_runs.start(world, names[0])]
+            started = [await short_runs.start(world, names[0], private=False)]
             for name in names[1:]:
                 started.append(await short_runs.start(world, name, joins=started[0][0]))
             services = [service for _, service in started]

@@ -39,11 +39,11 @@ def covering(model: HuggingFaceSpec, data: Dataset) -> HuggingFaceSpec:
         return model
     present = {target.rpartition(".")[2] for target in lora.targets}
     added = (target for target in data.token_targets if target.rpartition(".")[2] not in present)
-    tokens = tuple(sorted({*lora.tokens, *data.untrained_tokens}))
-    trains_all_rows = not lora.tokens and not present.isdisjoint(EMBEDDINGS | HEADS)
-    lora = replace(lora, targets=(*lora.targets, *added), tokens=())
+    tokens = tuple(sorted({*lora.token_ids, *data.untrained_tokens}))
+    trains_all_rows = not lora.token_ids and not present.isdisjoint(EMBEDDINGS | HEADS)
+    lora = replace(lora, targets=(*lora.targets, *added), token_ids=())
     if not (trains_all_rows or len(tokens) > LORA_TOKENS_MAX):
         speed = min(_ROW_SPEED, model.width / _WIDTH_PER_SPEED)
         deviation = float(f"{speed * data.row_deviation:.1g}")
-        lora = replace(lora, tokens=tokens, token_deviation=deviation)
+        lora = replace(lora, token_ids=tokens, token_deviation=deviation)
     return replace(model, lora=lora)

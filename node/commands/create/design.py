@@ -66,7 +66,9 @@ def model_table(model: HuggingFaceSpec, *, has_weights: bool) -> Commented:
                 "rank": lora.rank,
                 "alpha": lora.alpha,
                 "targets": lora.targets,
-                "tokens": Commented(lora.tokens or None, "the base model has never learned these"),
+                "token_ids": Commented(
+                    lora.token_ids or None, "the base model has never learned these"
+                ),
                 "token_deviation": lora.token_deviation or None,
             },
             "the base model is frozen; only low-rank adapters are trained",

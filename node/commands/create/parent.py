@@ -137,7 +137,7 @@ def _from_adapters(folder: Path, about: Mapping[str, Any], choices: Choices) -> 
 def _with_tokens(lora: LoraSpec, about: Mapping[str, Any]) -> LoraSpec:
     """`peft`'s config cannot say that the adapters were trained only for some tokens' rows."""
     with suppress(SchemaError):
-        return decode(LoraSpec, encode(lora) | {"tokens": about.get("untrained_tokens", [])})
+        return decode(LoraSpec, encode(lora) | {"token_ids": about.get("untrained_tokens", [])})
     return lora
 
 

@@ -103,8 +103,8 @@ def add_adapters(network: nn.Module, lora: LoraSpec) -> nn.Module:
         raise DataError(f"model.lora.targets: {str(error)[:200]}") from error
     initialize_adapters(network, lora)
     separate_adapters(network)
-    if lora.tokens:
-        train_only(network, lora.tokens)
+    if lora.token_ids:
+        train_only(network, lora.token_ids)
     return network
 
 

@@ -45,8 +45,8 @@ def base_record(model: HuggingFaceSpec) -> dict[str, Any]:
     record: dict[str, Any] = {_HASH: _weights_hash(folder)}
     if model.base_bits < 32:
         record["base_bits"] = model.base_bits
-    if model.lora and model.lora.tokens:
-        record["untrained_tokens"] = list(model.lora.tokens)
+    if model.lora and model.lora.token_ids:
+        record["untrained_tokens"] = list(model.lora.token_ids)
     if model.hub and not is_partial(folder):
         record["base_folder"] = str(folder.resolve())
     if name_of(folder):

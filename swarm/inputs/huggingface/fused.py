@@ -34,7 +34,8 @@ def _adapted(layer: Any, x: Tensor) -> Tensor:
     narrow = narrow * layer.scaling[name]
     if y._base is not None:  # modifying a view would make the backward pass copy it
         y = y.clone()
-    return y.addmm_(narrow, layer.lora_B[name].weight.T.to(y.dtype)).view(*x.shape[:-1], -1)
+    y.addmm_(narrow, layer.lora_B[name].weight.T.to(y.dtype))
+    return y.view(*x.shape[:-1], y.size(1))
 
 
 class _Branch(torch.autograd.Function):

@@ -6,6 +6,7 @@ import pytest
 import torch
 
 from murmura.protocols.schema import SchemaError
+from murmura.swarm.inputs.huggingface.fused import fuse_adapters
 from murmura.swarm.inputs.huggingface.network import WHOLE, build
 from murmura.swarm.inputs.huggingface.text_model import open_folder
 from murmura.swarm.inputs.models.cut import cut_for
@@ -49,14 +50,14 @@ def test_trained_tokens_and_those_that_the_data_lacks_add_nothing(tmp_path):
     base = make_reserved(tmp_path / "base", untrained=["<|spare|>"])
     lora = new(write_rows(tmp_path / "moods.jsonl", moods(40)), base, rank=4).model.lora
     assert ENDS.isdisjoint(lora.targets)
-    assert lora.tokens == ()
+    assert lora.token_ids == ()
 
 
 @pytest.mark.parametrize("tied", [False, True])
 def test_plain_peft_writes_untrained_tokens_and_no_other_row_changes(tmp_path, tied):
     base = make_reserved(tmp_path / "base", tie_word_embeddings=tied, initializer_range=0.2)
     run = new(write_rows(tmp_path / "moods.jsonl", moods(80)), base, rank=8, lr=0.01)
-    assert run.model.lora.tokens == ids(base, *RESERVED[:2])
+    assert run.model.lora.token_ids == ids(base, *RESERVED[:2])
     hosted = trained(run, 80)
     model = with_peft(base, exported(tmp_path / "adapters", run, hosted))
     tokenizer = transformers.AutoTokenizer.from_pretrained(tmp_path / "adapters")
@@ -76,7 +77,7 @@ def test_plain_peft_writes_untrained_tokens_and_no_other_row_changes(tmp_path, t
     for end in ("model.embed_tokens.weight", "lm_head.weight"):
         before = original.state_dict()[end]
         changed = (merged.state_dict()[end] != before).any(1).nonzero().flatten().tolist()
-        assert tuple(changed) == run.model.lora.tokens
+        assert tuple(changed) == run.model.lora.token_ids
 
 
 @pytest.mark.parametrize("base_bits", [32, 8])
@@ -89,7 +90,15 @@ def test_the_first_and_the_last_stage_train_the_rows(tmp_path, base_bits):
     last(middle(first(X))).logsumexp(2).sum().backward()
     embedding = first.network.model.embed_tokens.lora_embedding_A["default"].grad.T
     for gradient in (embedding, last.network.lm_head.lora_B["default"].weight.grad):
-        assert tuple(gradient.any(1).nonzero().flatten().tolist()) == model.lora.tokens
+        assert tuple(gradient.any(1).nonzero().flatten().tolist()) == model.lora.token_ids
+
+
+def test_an_adapted_head_accepts_a_microbatch_without_learned_tokens(tmp_path):
+    data = write_rows(tmp_path / "moods.jsonl", moods(40))
+    model = new(data, make_reserved(tmp_path / "base"), rank=4).model
+    network = build(model, WHOLE, 0).network
+    fuse_adapters(network)
+    assert network.lm_head(torch.zeros(1, 0, model.width)).shape == (1, 0, model.vocabulary)
 
 
 def test_rows_learn_in_proportion_to_the_size_of_the_trained_ones(tmp_path):
@@ -117,7 +126,7 @@ def test_adapters_that_are_tuned_further_gain_the_tokens_of_the_new_data(tmp_pat
     for index, labels in enumerate((("yes", "no"), ("<|glad|>", "no"), ("<|sad|>", "no"))):
         data = write_rows(tmp_path / f"{index}.jsonl", moods(40, labels))
         run = new(data, parent, rank=4, lr=0.01, state_dir=str(tmp_path / "state"))
-        tokens.append(run.model.lora.tokens)
+        tokens.append(run.model.lora.token_ids)
         start = build(run.model, WHOLE, 0)(X)
         torch.testing.assert_close(start, open_folder(parent).module(X), atol=1e-4, rtol=1e-4)
         hosted = trained(run, 3)
@@ -130,10 +139,10 @@ def test_a_new_stop_token_is_trained_and_gives_a_whole_model_that_stops_at_it(tm
     base = make_reserved(tmp_path / "base")
     (base / "chat_template.jinja").write_text(ENDING)
     run = new(write_rows(tmp_path / "faq.jsonl", faq(8)), base, rank=4, teach="skill")
-    assert run.model.lora.tokens == ids(base, "<|end|>")
+    assert run.model.lora.token_ids == ids(base, "<|end|>")
     result = exported(tmp_path / "tuned", run, trained(run, 0))
     config = transformers.AutoModelForCausalLM.from_pretrained(result).generation_config
-    assert set(run.model.lora.tokens) < set(config.eos_token_id)
+    assert set(run.model.lora.token_ids) < set(config.eos_token_id)
 
 
 def test_a_split_model_gets_adapters_unless_all_weights_are_requested(tmp_path):
@@ -147,4 +156,4 @@ def test_a_run_cannot_name_tokens_beyond_the_vocabulary(tmp_path):
     data = write_rows(tmp_path / "moods.jsonl", moods(40))
     model = new(data, make_reserved(tmp_path / "base"), rank=4).model
     with pytest.raises(SchemaError, match="below vocabulary"):
-        replace(model, lora=replace(model.lora, tokens=(model.vocabulary,)))
+        replace(model, lora=replace(model.lora, token_ids=(model.vocabulary,)))

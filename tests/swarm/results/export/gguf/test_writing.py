@@ -87,7 +87,7 @@ def test_a_classifier_is_greedy_and_keeps_its_new_labels(tmp_path):
     base = write_family("smollm2", tmp_path / "base")
     labels = add_reserved(base)[:2]
     run = new(write_rows(tmp_path / "moods.jsonl", moods(40)), base, rank=2)
-    assert set(labels) <= set(run.model.lora.tokens)
+    assert set(labels) <= set(run.model.lora.token_ids)
     parameters = trained(run, 3).parameters()
     for name in ("model.gguf", "merged"):
         save_model(tmp_path / name, run, parameters, describe(run, 1), merge=True)
