@@ -9,11 +9,13 @@ import pytest
 import trio
 
 from murmura.node import exit_codes
+from murmura.node.daemon.completion import receipts
 from murmura.node.daemon.completion.receipts import DELIVERY
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.paths import default_state_dir
 from murmura.protocols.delivery import Receipt, claim
-from murmura.swarm.runtime.calls import CallError
+from murmura.swarm.runtime.calls import CallError, CallTimeoutError
+from murmura.swarm.runtime.calls.rpc import Rpc
 from testkit.world.exports import model_hash
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play
@@ -60,6 +62,41 @@ def test_the_owner_gets_the_members_model(name):
         await ends(world, owner, *friends)
         assert model_hash(Path("a-result")) == model_hash(Path("b-result"))
         assert name == "routed" or model_hash(Path("a-result")) == theirs
+
+    play(scenario)
+
+
+@pytest.mark.guard
+def test_an_owner_that_stops_before_its_next_look_is_known_to_a_new_member(monkeypatch):
+    async def scenario(world):
+        await finish_without_owner(world)
+
+    monkeypatch.setattr(receipts, "_LOOK_S", 1e6)
+    play(scenario)
+
+
+@pytest.mark.guard
+def test_an_owner_that_is_killed_is_known_to_a_member_that_was_slow_to_start(monkeypatch):
+    async def scenario(world):
+        answers_from_s = trio.current_time() + 130
+        ask = Rpc.ask
+
+        async def refused_at_first(rpc, caller, peer, *arguments, **options):
+            if rpc is DELIVERY and trio.current_time() < answers_from_s:
+                raise CallTimeoutError(peer, "delivery", 1.0)
+            return await ask(rpc, caller, peer, *arguments, **options)
+
+        monkeypatch.setattr(Rpc, "ask", refused_at_first)
+        run = Run(world, SHORT.with_keys({"training.steps": 120}))
+        owner, friend = map(world.node, "ab")
+        await run.found(owner, JOB)
+        friend.verb = "join"
+        await run.join(friend, owner, JOB)
+        await trio.sleep_until(answers_from_s + 5)
+        assert 0 < friend.step < 120
+        await owner.kill()
+        await world.until(lambda: friend.is_resting or not friend.is_running, 900)
+        assert friend.is_resting, world.describe()
 
     play(scenario)
 
@@ -113,7 +150,7 @@ def test_a_follower_waits_without_a_limit_and_trains_an_extension():
         flags = "--follow --deliver --finish-wait-s 10"
         owner, friend = await finish_without_owner(world, flags=flags)
         await trio.sleep(120)
-        assert friend.is_resting
+        assert friend.is_resting, world.describe()
         await friend.output("export b-result")
         await owner.output("amend --rewind 1 --steps +16")
         owner.start()
@@ -149,7 +186,7 @@ def test_a_member_cannot_give_the_owners_receipt():
             with pytest.raises(CallError, match="owner key"):
                 await DELIVERY.ask(liar.participation.caller, friend.peer_id, receipt)
         await trio.sleep(30)
-        assert friend.is_resting
+        assert friend.is_resting, world.describe()
 
     play(scenario)
 

@@ -18,6 +18,7 @@ from murmura.node.stored.amendments.keys import find_key
 from murmura.protocols.delivery import SERVICE, Receipt, claim
 from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
+from murmura.protocols.invite import check_address
 from murmura.protocols.status.services import ServiceSection
 from murmura.swarm.runtime.calls import CALL_FAILURES
 from murmura.swarm.runtime.calls.rpc import Rpc
@@ -26,7 +27,7 @@ from murmura.swarm.runtime.state.final import revision_of
 DELIVERY: Final = Rpc(SERVICE, plain(Receipt), EMPTY, timeout_s=10.0)
 _LOOK_S: Final = 2.0
 _RETRY_MAX_S: Final = 120.0
-"""Earlier releases lack the service."""
+"""For peers outside the run. A member must know its owner before that can fail."""
 _FAREWELL_S: Final = 3.0
 
 
@@ -61,10 +62,12 @@ class Receipts:
                 await trio.sleep(_LOOK_S)
 
     async def drain(self, deadline_s: float) -> None:
-        """A job may exit as soon as it has its result."""
+        """A job may exit as soon as it has its result, or before it has seen a new member."""
+        if not self._proof:
+            return
         with trio.move_on_after(min(deadline_s, _FAREWELL_S)):
             async with trio.open_nursery() as nursery:
-                for peer in sorted(self._informed):
+                for peer in sorted(await self._machine.host.peers()):
                     nursery.start_soon(self._send, peer)
 
     def status(self) -> ServiceSection:
@@ -95,10 +98,14 @@ class Receipts:
     async def _inform(self, peer: PeerID) -> None:
         """Keep a member up to date for as long as it is connected."""
         pause_s = _LOOK_S
+        due_s = trio.current_time()
         try:
             while peer in self._connected:
-                pause_s = _LOOK_S if await self._send(peer) else min(2 * pause_s, _RETRY_MAX_S)
-                await trio.sleep(pause_s)
+                is_member = peer in map(check_address, self._participation.membership.remembered)
+                if is_member or trio.current_time() >= due_s:
+                    pause_s = _LOOK_S if await self._send(peer) else min(2 * pause_s, _RETRY_MAX_S)
+                    due_s = trio.current_time() + pause_s
+                await trio.sleep(_LOOK_S)
         finally:
             self._informed.discard(peer)
             self._sent.pop(peer, None)
