@@ -104,7 +104,7 @@ def _check(checkpoint: Checkpoint, work: Path, cache: Path, port: int) -> None:
 
 def _in_stages(checkpoint: Checkpoint, work: Path) -> RunSpec | None:
     try:
-        run = new(MODEL, work, *_OPTIONS, "--stages", "4")
+        run = new(MODEL, work, *_OPTIONS, "--stages", "4", "--upload", "1000Mbit")
     except RefusedError as error:
         if checkpoint.no_pipeline and checkpoint.no_pipeline in str(error):
             return None

@@ -24,6 +24,7 @@ COMMIT: Final = "c0ffee" * 6 + "0123"
 @dataclass(frozen=True, slots=True)
 class Download:
     name: str
+    start: int
     byte_count: int
     at_s: float
     has_token: bool
@@ -118,7 +119,7 @@ def serving(
             sent = span[: hub.bytes_left]
             hub.bytes_left -= len(sent)
             has_token = "Authorization" in self.headers
-            hub.downloads.append(Download(name, len(sent), time.monotonic(), has_token))
+            hub.downloads.append(Download(name, span.start, len(sent), time.monotonic(), has_token))
             self._start(200 if span == whole else 206, len(span))
             with (folder / name).open("rb") as file:
                 file.seek(sent.start)

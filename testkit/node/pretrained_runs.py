@@ -15,7 +15,9 @@ def write_run(folder: Path, mode: str, *, stages: int = 0, rank: int = 0) -> Pat
     """Write what `murmura new` writes, but shorter."""
     letters = str(write_letters(folder / "letters"))
     write_rows(folder / "letters/faq.jsonl", faq(20))
-    text = run_file_for(letters, model=str(folder / "model"), stages=stages, rank=rank)
+    text = run_file_for(
+        letters, model=str(folder / "model"), stages=stages, rank=rank, all_weights=not rank
+    )
     lines = [line for line in text.splitlines() if not line.startswith(("tokens = ", "passes = "))]
     changed = "\n".join(lines).replace("[training]", f"[training]\nsteps = {STEPS}")
     changed = edited(changed, lr=0.01)

@@ -21,6 +21,7 @@ from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.huggingface.hub import with_all_weights
 from murmura.swarm.inputs.huggingface.text_model import open_folder
 from murmura.swarm.inputs.model_files.folder import shards_by_tensor
+from murmura.swarm.runtime.state.tensor_file import TensorReader
 from testkit.fakes.local_hub import COMMIT, MODEL
 from testkit.node.collective_runs import play, train, until
 from testkit.node.hub_models import cache, write_sharded
@@ -32,11 +33,13 @@ from tests.swarm.inputs.data.shards.conftest import serve as serve
 
 pytestmark = pytest.mark.slow
 
+EMBEDDING = "model.embed_tokens.weight"
+
 
 def new_run(folder, model=MODEL, *, audits=True, rank=4):
     write_rows(folder / "faq.jsonl", faq(20))
     said = []
-    choices = Choices(model=model, stages=2, rank=rank, passes=2, lr=0.01)
+    choices = Choices(model=model, stages=2, rank=rank, all_weights=not rank, passes=2, lr=0.01)
     text = create_run_file(str(folder / "faq.jsonl"), choices, said.append)
     if not audits:
         text = text.replace("audits = true", "audits = false")
@@ -44,11 +47,16 @@ def new_run(folder, model=MODEL, *, audits=True, rank=4):
     return read_run_file(folder / "run.toml"), "\n".join(said)
 
 
-def test_new_reads_only_headers_and_works_offline_from_the_cache(tmp_path, serve, monkeypatch):
+def test_new_reads_only_headers_and_token_rows_and_works_offline_from_the_cache(
+    tmp_path, serve, monkeypatch
+):
     hub = serve(write_sharded(tmp_path / "model"), kind="model")
     run, said = new_run(tmp_path)
     assert (run.model.published, run.model.folder) == ((MODEL, COMMIT), "")
-    assert max(each.byte_count for each in hub.downloads if each.name.endswith("tensors")) < 2000
+    for each in hub.downloads:
+        if each.name.endswith("tensors") and each.byte_count >= 2000:
+            rows = TensorReader(tmp_path / "model" / each.name).place_of(EMBEDDING)[1]
+            assert rows.start <= each.start < each.start + each.byte_count <= rows.stop
     assert "stage 1 fetches" in said
 
     monkeypatch.setattr("huggingface_hub.constants.HF_HUB_OFFLINE", True)

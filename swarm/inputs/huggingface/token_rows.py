@@ -7,7 +7,8 @@ in the embedding and the head stay almost equal. No adapter in the layers betwee
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Collection, Iterable, Iterator
+import statistics
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -85,37 +86,38 @@ def _untrained_in(
             for place in weights.places_of_rows(name, span):
                 fetch(*place)
 
-    def blocks() -> Iterator[tuple[range, Tensor]]:
-        return ((span, weights.rows(name, span).float()) for span in spans)
-
-    return _indistinct(sorted(tokens), blocks)
+    return _indistinct(sorted(tokens), spans, lambda span: weights.rows(name, span).float())
 
 
 def _indistinct(
-    tokens: list[int], blocks: Callable[[], Iterable[tuple[range, Tensor]]]
+    tokens: list[int], spans: list[range], read: Callable[[range], Tensor]
 ) -> tuple[set[int], float]:
-    """Return the tokens whose rows are close to another row, to zero or to the mean, and the deviation."""
-    own, sums, count = [], [], 0
-    for span, block in blocks():
-        own.append(block[[token - span.start for token in tokens if token in span]])
-        sums.append(block.sum(0))
-        count += len(span)
-    rows, mean = torch.cat(own), torch.stack(sums).sum(0) / count
+    """Return the tokens whose rows are close to another row, to zero or to the mean, and the deviation.
+
+    The loops keep no new tensor, which would stop the allocator from reusing a block's memory.
+    """
+    rows = torch.cat([read(range(token, token + 1)) for token in tokens])
+    mean = torch.zeros(rows.size(1))
+    for span in spans:
+        mean += read(span).sum(0)
+    mean /= sum(map(len, spans))
     nearest = torch.full((len(tokens),), torch.inf)
-    spreads = []
-    for span, block in blocks():
+    spreads: list[float] = []
+    for span in spans:
+        block = read(span)
         is_own = torch.tensor(tokens)[:, None] == torch.tensor(span)
         distances = torch.cdist(rows, block).masked_fill(is_own, torch.inf)
-        nearest = nearest.minimum(distances.amin(1))
-        spreads.append((block - mean).norm(dim=1))
-    spread = torch.cat(spreads).median()
+        torch.minimum(nearest, distances.amin(1), out=nearest)
+        spreads += (block - mean).norm(dim=1).tolist()
+    if not (spread := statistics.median_low(spreads)):  # no row is distinct, so none stands out
+        return set(), 0.0
     lengths = rows.norm(dim=1)
     is_untrained = (
         (nearest <= _CLOSE * lengths)
         | (lengths <= _CLOSE * spread)
         | ((rows - mean).norm(dim=1) <= _CENTRAL * spread)
     )
-    return set(itertools.compress(tokens, is_untrained.tolist())), float(spread) / len(mean) ** 0.5
+    return set(itertools.compress(tokens, is_untrained.tolist())), spread / len(mean) ** 0.5
 
 
 def _surroundings(tokens: Iterable[int], count: int) -> list[range]:
