@@ -21,7 +21,7 @@ TABLES = {
     "collective": "local_steps = 4\npeers_to_start = 2\nouter_momentum = 0.0",  # it outlasts any rate
     "gossip": "",
     "pipeline": "stages = 2\nmicrobatches = 2",
-    "moe": "grid = [2, 2]\nhidden = 16",
+    "moe": "grid = [2, 2]\nhidden = 16\nnodes_to_start = 2",
 }
 ENDLESS = 1_000_000
 
