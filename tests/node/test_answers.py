@@ -234,11 +234,8 @@ def test_two_members_learn_the_facts_and_show_their_score(tmp_path, kind, murmur
         "passes": 120.0,
         "lr": 0.004,
     }
-    write_run(
-        tmp_path,
-        files[0],
-        **options if is_own else {"stages": 2, "batch": 3, "passes": 50.0, "lr": 0.004},
-    )
+    split = {"stages": 2, "all_weights": True, "batch": 3, "passes": 50.0, "lr": 0.004}
+    write_run(tmp_path, files[0], **options if is_own else split)
     statuses = []
 
     async def script(world):
