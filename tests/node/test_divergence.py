@@ -135,7 +135,7 @@ def test_only_true_losses_halt_a_pipeline_after_a_replica_has_left(tmp_path, mon
 
 
 @pytest.mark.parametrize("mode", TABLES)
-def test_an_export_after_divergence_names_the_best_model(tmp_path, monkeypatch, capsys, mode):
+def test_an_export_after_divergence_takes_the_best_model(tmp_path, monkeypatch, capsys, mode):
     write_run(tmp_path, mode)
     file = tmp_path / "run.toml"
     file.write_text(file.read_text().replace("[training]", "[training]\nevaluate_every = 5"))
@@ -152,5 +152,7 @@ def test_an_export_after_divergence_names_the_best_model(tmp_path, monkeypatch, 
 
     play(tmp_path, script)
     assert export(tmp_path) == 0
+    assert ("result is the better model" in capsys.readouterr().err) == has_best
+    assert export(tmp_path, "--last", "--force") == 0
     assert ("--best" in capsys.readouterr().err) == has_best
     assert (export(tmp_path, "--best") == 0) == has_best
