@@ -48,7 +48,7 @@ class Repository:
             url = api.create_repo(self.name, private=not self.public, exist_ok=True)
             self._check_visibility(is_private=bool(api.model_info(url.repo_id).private))
             present = api.list_repo_files(url.repo_id)
-            if any(name.endswith(".safetensors") for name in present):
+            if self.ours is not None and any(name.endswith(".safetensors") for name in present):
                 self._check_owner(commit.title for commit in api.list_repo_commits(url.repo_id))
             _forget_local_paths(folder)
             api.upload_folder(
@@ -62,9 +62,7 @@ class Repository:
     def _check_owner(self, titles: Iterable[str]) -> None:
         """The commits are newest first."""
         pushed = next(filter(None, map(_COMMIT_TITLE.fullmatch, titles)), None)
-        if self.ours is None or (
-            pushed and any(str(run).startswith(pushed[1]) for run in self.ours)
-        ):
+        if pushed and any(str(run).startswith(pushed[1]) for run in self.ours or ()):
             return
         raise ConfigError(
             f"{self.name} has another model, so nothing was uploaded",
