@@ -119,7 +119,7 @@ def test_exporting_again_replaces_the_model(tmp_path: Path, form: dict[str, Any]
 def test_another_form_is_refused_with_advice(tmp_path: Path, merge: bool, name: str) -> None:
     source, path = make_folder(tmp_path / "model"), tmp_path / "tuned"
     export(source, path, rank=2, merge=not merge)
-    with pytest.raises(DataError, match=f"{name}, or delete"):
+    with pytest.raises(DataError, match=f"such as .*{name}$"):
         export(source, path, rank=2, merge=merge)
 
 
