@@ -59,6 +59,7 @@ def test_a_daemon_and_trl_train_the_same_model_and_the_output_is_one_json_object
 
 
 @pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*tie_word_embeddings")  # the stop token is untrained
 def test_trl_follows_the_schedule_and_learns_the_scored_tokens_and_a_newline(data, model, tmp_path):
     from benchmarks.finetune.scoring import prompt_and_answer
     from benchmarks.finetune.theirs import build_trainer

@@ -11,6 +11,7 @@ from testkit.swarm.huggingface.families import write_family
 
 @pytest.mark.slow
 @pytest.mark.process
+@pytest.mark.filterwarnings("ignore:.*tie_word_embeddings")  # the stop token is untrained
 def test_a_daemon_and_two_stages_run_from_new_to_an_export_that_peft_scores(tmp_path):
     pytest.importorskip("trl", reason="the extra `benchmarks` is not installed")
     from benchmarks.job import tuning
