@@ -35,7 +35,7 @@ def data(tmp_path):
 @pytest.fixture
 def model(tmp_path):
     pytest.importorskip("trl", reason="the extra `benchmarks` is not installed")
-    return write_family("smollm2", tmp_path / "model")
+    return write_family("smollm2", tmp_path / "model", pad_token_id=None)  # no untrained row
 
 
 @pytest.mark.slow
@@ -59,7 +59,6 @@ def test_a_daemon_and_trl_train_the_same_model_and_the_output_is_one_json_object
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:.*tie_word_embeddings")  # the stop token is untrained
 def test_trl_follows_the_schedule_and_learns_the_scored_tokens_and_a_newline(data, model, tmp_path):
     from benchmarks.finetune.scoring import prompt_and_answer
     from benchmarks.finetune.theirs import build_trainer

@@ -11,7 +11,6 @@ from testkit.swarm.huggingface.families import write_family
 
 @pytest.mark.slow
 @pytest.mark.process
-@pytest.mark.filterwarnings("ignore:.*tie_word_embeddings")  # the stop token is untrained
 def test_a_daemon_and_two_stages_run_from_new_to_an_export_that_peft_scores(tmp_path):
     pytest.importorskip("trl", reason="the extra `benchmarks` is not installed")
     from benchmarks.job import tuning
@@ -22,7 +21,7 @@ def test_a_daemon_and_two_stages_run_from_new_to_an_export_that_peft_scores(tmp_
     ]
     (tmp_path / "train.jsonl").write_text("\n".join(rows[:60]))
     (tmp_path / "test.jsonl").write_text("\n".join(rows[60:]))
-    model = str(write_family("smollm2", tmp_path / "model"))
+    model = str(write_family("smollm2", tmp_path / "model", pad_token_id=None))  # no untrained row
     with tempfile.TemporaryDirectory() as folder:  # sockets need a short path
         found = tuning.figures(Path(folder), tmp_path, ("job", "stages"), 60, model)
     for name in ("job", "stages"):
