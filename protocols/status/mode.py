@@ -57,6 +57,8 @@ class TrainingSection(ServiceSection, ProgressStatus, ValidationStatus, total=Fa
     """The keys that the node adds to a mode's `detail()`."""
 
     final_sha256: str | None
+    another_machine_saves: float | None
+    """The share of the remaining time that one more machine like the members would save."""
     forecast: list[dict[str, object]]
     """The fields of each `swarm.mode_info.Forecast`."""
     shards: ShardsStatus
