@@ -6,7 +6,8 @@ Time is trio's, so with a MockClock a slow link costs nothing. Faults are set on
 from __future__ import annotations
 
 import logging
-from collections import deque
+import math
+from collections import defaultdict, deque
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -30,6 +31,10 @@ BUFFER_BYTES = 64 * 1024
 """What a sender may have under way, per direction: little, so that tests meet back-pressure."""
 NOTICES_MAX = 64
 """Notices kept for one late reader."""
+MESSAGE_BYTES_MAX = 4096
+"""Longer writes are taken to be tensors."""
+_WINDOW_S = 0.15
+_WINDOW_BYTES_MIN = 64
 
 
 @dataclass(slots=True)
@@ -42,11 +47,28 @@ class Link:
     bytes_per_s: float = float("inf")
 
 
+@dataclass(slots=True)
+class Access:
+    """A machine's connection to the internet. All streams that it sends share its upload."""
+
+    upload_bytes_s: float = math.inf
+    download_bytes_s: float = math.inf
+    """For each stream."""
+    scale: float = 1.0
+    """A write longer than `MESSAGE_BYTES_MAX` counts this many times, so a small model stands for a large one."""
+    sent_bytes: float = 0.0
+    received_bytes: float = 0.0
+    free_s: float = 0.0
+    """When the upload has carried all that was sent so far."""
+
+
 class _Pipe:
     """One direction of a stream."""
 
-    def __init__(self, link: Link) -> None:
+    def __init__(self, link: Link, source: Access, target: Access) -> None:
         self._link = link
+        self._source = source
+        self._target = target
         self._chunks: deque[tuple[float, bytes]] = deque()  # (arrival time, bytes)
         self._buffered = 0
         self._line_free_s = 0.0  # when the link has carried all that was sent so far
@@ -59,20 +81,36 @@ class _Pipe:
 
     async def send(self, data: bytes) -> None:
         view = memoryview(data)
+        scale = self._source.scale if len(data) > MESSAGE_BYTES_MAX else 1.0
         while len(view):
             if self.broken or self.finished:
                 raise StreamClosedError("the stream is closed")
-            room = BUFFER_BYTES - self._buffered
+            room = self._room(scale)
             if room <= 0:
                 await self._changed.park()
                 continue
             part, view = bytes(view[:room]), view[room:]
-            self._line_free_s = (
-                max(self._line_free_s, trio.current_time()) + len(part) / self._link.bytes_per_s
-            )
-            self._chunks.append((self._line_free_s + self._link.delay_s, part))
+            self._chunks.append((self._carry(len(part) * scale) + self._link.delay_s, part))
             self._buffered += len(part)
             self.wake()
+
+    def _room(self, scale: float) -> int:
+        """Between limited machines, the window grows with the rate, as TCP's does."""
+        rate = min(self._source.upload_bytes_s, self._target.download_bytes_s)
+        if math.isinf(rate):
+            return BUFFER_BYTES - self._buffered
+        window = max(_WINDOW_BYTES_MIN, int(_WINDOW_S * rate / scale))
+        return 0 if self._buffered >= window and len(self._chunks) > 1 else window
+
+    def _carry(self, size: float) -> float:
+        """Return when these bytes have left the sender."""
+        source, now_s = self._source, trio.current_time()
+        source.sent_bytes += size
+        self._target.received_bytes += size
+        source.free_s = max(source.free_s, now_s) + size / source.upload_bytes_s
+        rate = min(self._link.bytes_per_s, self._target.download_bytes_s)
+        self._line_free_s = max(max(self._line_free_s, now_s) + size / rate, source.free_s)
+        return self._line_free_s
 
     def readable(self) -> bool:
         if self.broken:
@@ -198,6 +236,7 @@ class MemoryNetwork:
         self._present: dict[PeerID, _Presence] = {}
         self.origins: dict[PeerID, str] = {}
         """Where peers come from that share an address; all others have one of their own."""
+        self.access: defaultdict[PeerID, Access] = defaultdict(Access)
         self._links: dict[frozenset[PeerID], Link] = {}
 
     @classmethod
@@ -266,7 +305,8 @@ class MemoryNetwork:
         if handler is None:
             raise NotServedError(server, protocol)
         link = self.link(opener, server)
-        forth, back = _Pipe(link), _Pipe(link)
+        ends = self.access[opener], self.access[server]
+        forth, back = _Pipe(link, *ends), _Pipe(link, *reversed(ends))
         ours, theirs = MemoryStream(server, back, forth), MemoryStream(opener, forth, back)
         theirs.origin = self.origins.get(opener, str(opener))
         for streams, stream in (

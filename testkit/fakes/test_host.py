@@ -11,7 +11,7 @@ import trio
 from trio.testing import MockClock
 
 from murmura.protocols.ports import Host, PeerUnreachableError, StreamClosedError
-from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.host import Access, MemoryNetwork
 from testkit.fakes.signer import SeededSigner
 from testkit.ports.host import PROTOCOL, HostContract, stream_between
 
@@ -77,5 +77,25 @@ def test_a_crash_resets_every_stream_of_the_host() -> None:
                     await here.receive_some(1)
                 with pytest.raises(PeerUnreachableError):
                     await a.open_stream(b.peer_id, PROTOCOL)
+
+    trio.run(main, clock=MockClock(autojump_threshold=0))
+
+
+@pytest.mark.trio
+def test_the_streams_of_a_machine_share_its_upload() -> None:
+    async def carry(a: Host, b: Host) -> None:
+        async with stream_between(a, b) as (here, there), trio.open_nursery() as nursery:
+            nursery.start_soon(here.send_all, bytes(100_000))
+            await there.receive_into(memoryview(bytearray(100_000)))
+
+    async def main() -> None:
+        async with MemoryNetwork.open() as network:
+            a, b, c = (network.join(SeededSigner(seed).peer_id) for seed in range(3))
+            network.access[a.peer_id] = Access(upload_bytes_s=30_000, scale=3)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(carry, a, b)
+                nursery.start_soon(carry, a, c)
+            assert trio.current_time() == pytest.approx(20.0, abs=0.1)
+            assert network.access[b.peer_id].received_bytes == pytest.approx(300_000, abs=100)
 
     trio.run(main, clock=MockClock(autojump_threshold=0))

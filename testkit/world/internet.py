@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import logging
+from collections import defaultdict
 from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
 from functools import partial
@@ -26,7 +27,7 @@ from murmura.protocols.ports import (
 from murmura.protocols.records import Statement
 from murmura.protocols.relaying import relays_between
 from testkit.fakes.directory import MemoryDht, MemoryDirectory
-from testkit.fakes.host import MemoryHost, MemoryNetwork
+from testkit.fakes.host import Access, MemoryHost, MemoryNetwork
 from testkit.world.processes import CURRENT, Process
 from testkit.world.system import CLOCKS_AHEAD_S, START_UNIX_S
 
@@ -47,6 +48,8 @@ class Internet:
         self.hosts: dict[PeerID, _Host] = {}
         self.delays_s: dict[str, float] = {}
         """A link has the longer delay of its two machines."""
+        self.access: defaultdict[str, Access] = defaultdict(Access)
+        """Unlimited, unless `homes.connect_homes` has been called."""
         self.relay: PeerID | None = None
         """If there is one, no other machine accepts a direct connection."""
         self.apart: frozenset[str] = frozenset()
@@ -136,6 +139,7 @@ class Internet:
             earlier.resources.close()
         async with trio.open_nursery() as nursery:
             self.network.join(me)
+            self.network.access[me] = self.access[process.name]
             host = self.hosts[me] = _Host(self, me, process, nursery)
             directory = _Directory(self, signer, host)
             self.dht.directories.append(directory)

@@ -106,7 +106,7 @@ def plan_for(
         utilization=step.utilization if step else None,
         limit=step.limit if step else None,
         speedup=speedup,
-        job_seconds=job_seconds(run, found.seconds, nodes, hardware),
+        job_seconds=job_seconds(run, found.seconds, found.active_nodes or nodes, hardware),
     )
 
 

@@ -109,6 +109,8 @@ class Estimate:
     """Per member."""
     join_seconds: float | None = None
     """The time until a further member trains; also None if it cannot catch up."""
+    active_nodes: int | None = None
+    """The members that train, if the others are spares."""
     step: StepTime | None = None
     """The details of a step, if its parts wait for each other."""
     scaling: Scaling | None = None
@@ -142,6 +144,7 @@ class Estimate:
             seconds=scaling.seconds,
             sent_bytes_per_second=scaling.sent_bytes_per_second,
             join_seconds=scaling.join_seconds,
+            active_nodes=scaling.active_nodes,
             scaling=scaling,
         )
 
