@@ -45,16 +45,14 @@ def say_on_stderr(line: str) -> None:
 def model_on_disk(model: str, say: Say = say_on_stderr, meter: Meter | None = None) -> str:
     """Return a model's local path, downloading a Hugging Face Hub model first. Raises ConfigError."""
     from murmura.swarm.inputs.huggingface.downloading import download_model
-    from murmura.swarm.inputs.huggingface.hub import is_hub_name
+    from murmura.swarm.inputs.huggingface.hub import find_fetched, is_hub_name
 
     if not is_hub_name(model := hub_name(model, "model")):
         return model
-    say(
-        Topic.DOWNLOAD.progress(
-            f"{model} is not a local directory; fetching it from the Hugging Face Hub"
-        )
-    )
     try:
+        if find_fetched(model) is None:
+            note = f"{model} is not a local directory; fetching it from the Hugging Face Hub"
+            say(Topic.DOWNLOAD.progress(note))
         return str(download_model(model, HubClient(say=say, meter=meter)))
     except DataError as error:
         raise ConfigError(str(error)) from error

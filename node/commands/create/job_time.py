@@ -39,7 +39,7 @@ def duration_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator
     if info.estimator and (needed > 1 or not choices.own_data):
         cases.append(_in_group(run, hardware, max(2, nodes)))
     yield Topic.TIME.summary(f"Time for the whole job: about {'; '.join(cases)}")
-    if run.model.published:
+    if run.model.published and not run.model.folder:
         yield Topic.TIME.summary("The model's download comes on top of that")
     if not (compute.is_cpu or choices.tflops):
         yield Topic.TIME.detail(

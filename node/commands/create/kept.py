@@ -90,7 +90,7 @@ def _is_current(run_file: Path, named_model: str) -> bool:
     ):
         return False
     try:
-        if (model := run.model.directory) and not run.model.published:
+        if (model := run.model.directory) and model.folder:
             check_files(Path(model.folder), model.sha256, model.files)
     except DataError:
         return False

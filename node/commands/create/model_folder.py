@@ -32,7 +32,7 @@ from murmura.swarm.inputs.huggingface.causal_lm import WHOLE, check_weights, out
 from murmura.swarm.inputs.huggingface.causality import check_causal
 from murmura.swarm.inputs.huggingface.cutting import check_cut
 from murmura.swarm.inputs.huggingface.gguf import unpack_gguf
-from murmura.swarm.inputs.huggingface.hub import find_fetched, is_hub_name
+from murmura.swarm.inputs.huggingface.hub import find_fetched, is_hub_name, name_of
 from murmura.swarm.inputs.huggingface.initial_adapters import check_initial
 from murmura.swarm.inputs.huggingface.lean import lean_problem
 from murmura.swarm.inputs.huggingface.loss import check_loss_in_pipeline, router_loss_weight
@@ -152,6 +152,24 @@ class ModelFolder:
             "hub": Commented(self.origin.name, "each node downloads its stage from there"),
             "revision": self.origin.revision,
         }
+        return draft.with_keys("model", keys)
+
+    def with_public_origin(self, draft: Draft, meter: Meter | None) -> Draft:
+        """Name the commit of a model in the Hub cache, if anyone can download the same files there.
+
+        The name of a private model stays on this machine, and members pass on a gated one.
+        """
+        if (name := name_of(self.path)) is None:
+            return draft
+        revision = self.path.resolve().name
+        client = HubClient(meter=meter, waits=False)
+        hub = HubModel.at(name, revision, uses_token=False, client=client)
+        try:
+            with tempfile.TemporaryDirectory(prefix="murmura-model-") as folder:
+                hub.write_small_files(Path(folder), sha256=self.spec.sha256)
+        except (DataError, OSError):
+            return draft
+        keys = {"hub": Commented(name, "members download it from there"), "revision": revision}
         return draft.with_keys("model", keys)
 
     def _describe(self, choices: Choices) -> tuple[HuggingFaceSpec, bool]:

@@ -25,11 +25,14 @@ from murmura.node.commands.create.remote_experts import check_experts
 from murmura.node.commands.create.suggestions import suggested_models
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.container import cores_available
+from murmura.node.modes import info_of
 from murmura.protocols.notes import Level, Note, Say, Topic
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.spec import RUN_BYTES_MAX
 from murmura.protocols.shown import shown
 from murmura.swarm.inputs.data.errors import DataError, NeedsModelError
 from murmura.swarm.inputs.hub.client import Meter
+from murmura.swarm.inputs.huggingface.hub import is_hub_name
 
 if TYPE_CHECKING:
     from murmura.node.commands.create.model_folder import ModelFolder
@@ -63,6 +66,8 @@ def create_run_file(pattern: str, choices: Choices, say: Say, meter: Meter | Non
             check_experts(model.spec)
         found = _survey(pattern, choices, machine, model, say, meter)
         draft = planned_draft(choices, found, model, say)
+        if model and (is_hub_name(choices.model) or choices.parent) and not _is_split(draft.run()):
+            draft = model.with_public_origin(draft, meter)
     except NeedsStagesError as error:
         return create_run_file(pattern, replace(choices, stages=error.stages), say, meter)
     except NeedsModelError as error:
@@ -89,6 +94,10 @@ def name_of(place: str) -> str:
     """Derive a run name from the text's path."""
     words = re.sub(r"[*?\[\]{}]+", " ", place.rstrip("/").rpartition("/")[2])
     return (shown(words).partition(".")[0].strip() or "my text")[:64]
+
+
+def _is_split(run: RunSpec) -> bool:
+    return info_of(run.mode).stages(run) > 1
 
 
 def _default_name(place: str, choices: Choices) -> str:

@@ -404,7 +404,7 @@ class RunFiles:
         if what == "model" and self._hub is not None and self._hub.problem:
             token = "" if self._transfers.config.may_use_hub_token else _TOKEN
             return f"{self._hub.problem}{token}; otherwise {_WHAT_HELPS[what]}"
-        if what == "model" and self._sparse is not None:
+        if what == "model" and self._sparse is not None and self._is_split:
             return _ONLY_STAGES
         is_public_text = what == "text" and self._transfers.membership.run_key is None
         return _WHAT_HELPS[what] + (_PUBLIC_TEXT if is_public_text else "")

@@ -40,7 +40,8 @@ def with_model_folder(run: RunSpec, chosen: str, folder: Path) -> RunSpec:
     if run.model.lineage and is_located and _is_parent(chosen, Path(run.model.folder or here)):
         chosen = ""
     place = str(folder_of(Path(chosen or run.model.folder or here).expanduser()))
-    if not os.path.exists(place) and os.path.isdir(here):  # the link follows a rename
+    is_download = run.model.published is not None and not chosen and not here.is_symlink()
+    if not os.path.exists(place) and (is_download or os.path.isdir(here)):  # a link follows renames
         place = str(here)
     adapters = os.path.expanduser(run.model.adapters_file)
     adapters = adapters if os.path.isfile(adapters) else str(folder / ADAPTERS)

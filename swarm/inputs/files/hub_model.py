@@ -138,10 +138,8 @@ class HubModel:
         return path
 
     def _cached(self, file: NamedFile) -> Path | None:
-        """The cache may hold what the token has fetched, so it needs the same consent."""
+        """The cache may hold what the token has fetched. Without consent, the Hub must serve the file."""
         repository = self.repository
-        if not repository.uses_token:
-            return None
         with needs_extra():
             from huggingface_hub import try_to_load_from_cache
             from huggingface_hub.errors import HFValidationError
@@ -149,7 +147,10 @@ class HubModel:
             found = try_to_load_from_cache(repository.name, file.name, revision=repository.revision)
         except HFValidationError:
             return None
-        return Path(found) if isinstance(found, str) else None
+        if not isinstance(found, str):
+            return None
+        may_read = repository.uses_token or list(repository.blocks(file.name, range(1)))
+        return Path(found) if may_read else None
 
     def _weights(
         self, folder: Path, published: Mapping[str, NamedFile], bytes_max: int

@@ -47,7 +47,7 @@ def base_record(model: HuggingFaceSpec) -> dict[str, Any]:
         record["base_bits"] = model.base_bits
     if model.lora and model.lora.token_ids:
         record["untrained_tokens"] = list(model.lora.token_ids)
-    if model.hub and not is_partial(folder):
+    if model.hub and not (is_partial(folder) or name_of(folder)):
         record["base_folder"] = str(folder.resolve())
     if name_of(folder):
         record["base_revision"] = folder.resolve().name
