@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.pausing import Hours
 from murmura.protocols.presence import SelfReport
 
 CONTACTS_MAX: Final = 64
@@ -21,6 +22,10 @@ class Contact:
     unix_s: float
     has_stopped: bool
     """It was shutting down, and not merely out of reach."""
+    has_left: bool = False
+    """For good, by `murmura leave`."""
+    hours: tuple[Hours, ...] = ()
+    """When it trains, in UTC; empty for any time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,19 +36,30 @@ class LastContacts:
     def updated(
         self, now_unix_s: float, present: Mapping[PeerID, SelfReport], left: Collection[PeerID]
     ) -> LastContacts:
-        """Record the present members, and forget those that have left for good."""
+        """Record the present members, and mark those that have left for good."""
+        hours = {contact.peer: contact.hours for contact in self.contacts}
         heard = [
             Contact(
                 peer=peer,
                 name=report.name,
                 unix_s=now_unix_s,
                 has_stopped=report.state == LifecycleState.DRAINING,
+                hours=hours.get(peer, ()),
             )
             for peer, report in present.items()
         ]
-        absent = self.without({*present, *left})
+        absent = [replace(c, has_left=True) if c.peer in left else c for c in self.without(present)]
         recent = [contact for contact in absent if now_unix_s < contact.unix_s + FORGET_S]
         return LastContacts((*heard, *recent)[:CONTACTS_MAX])
+
+    def with_hours(self, peer: PeerID, hours: tuple[Hours, ...]) -> LastContacts:
+        return LastContacts(
+            tuple(replace(c, hours=hours) if c.peer == peer else c for c in self.contacts)
+        )
+
+    @property
+    def left(self) -> list[PeerID]:
+        return [contact.peer for contact in self.contacts if contact.has_left]
 
     def without(self, peers: Collection[PeerID]) -> list[Contact]:
         return [contact for contact in self.contacts if contact.peer not in peers]

@@ -40,8 +40,8 @@ _HOURS: Final = re.compile(r"([01]?\d|2[0-4])(?::([0-5]\d))?-([01]?\d|2[0-4])(?:
 class Hours:
     """A daily interval in minutes from midnight, excluding `end`. It spans midnight if `end` is earlier."""
 
-    begin: int
-    end: int
+    begin: Annotated[int, Range(0, MINUTES)]
+    end: Annotated[int, Range(0, MINUTES)]
 
     def contains(self, minute: int) -> bool:
         if self.begin < self.end:

@@ -22,12 +22,15 @@ from typing import Annotated, Final
 from murmura.protocols.ids import PeerID
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.names import MachineName
+from murmura.protocols.pausing import Hours
 from murmura.protocols.schema import Range, Size
 
 SERVICE: Final = "presence"
+HOURS_SERVICE: Final = "hours"
 PROBLEM_MAX: Final = 300
 PEERS_MAX: Final = 256
 PING_EVERY_S: Final = 6.0
+HOURS_EVERY_S: Final = 600.0
 REWORD_S: Final = 60.0
 """The interval between reports that differ only in a problem's text, which may count seconds."""
 ABSENT_S: Final = 600.0
@@ -52,6 +55,17 @@ class Update:
     report: SelfReport | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class HoursRequest:
+    """Asks a member for its `Schedule`. Earlier releases would refuse a further key in a report."""
+
+
+@dataclass(frozen=True, slots=True)
+class Schedule:
+    hours: Annotated[tuple[Hours, ...], Size(0, 16)] = ()
+    """When the member trains, in UTC; empty for any time."""
+
+
 @dataclass(slots=True)
 class _Peer:
     is_member: bool = False
@@ -59,6 +73,8 @@ class _Peer:
     disconnected_s: float | None = None
     is_silent: bool = False
     pinged_s: float = -math.inf
+    asked_s: float = -math.inf
+    """When it was last asked for its hours."""
     sent: Update | None = None
     """The last update, unless it has failed or the peer has lost it."""
     sent_s: float = -math.inf
@@ -144,6 +160,8 @@ class PresenceTable:
             del self._peers[dropped]
         its = self._peers.setdefault(peer, _Peer())
         its.is_member = True
+        if (its.report and its.report.state) != (update.report and update.report.state):
+            its.asked_s = -math.inf
         its.report = update.report
         its.disconnected_s = None
         its.is_silent = False
@@ -178,6 +196,14 @@ class PresenceTable:
         }
         if (peer := min(due, key=due.__getitem__, default=None)) is not None:
             self._peers[peer].pinged_s = now_s
+        return peer
+
+    def take_question(self, now_s: float) -> PeerID | None:
+        """Return the member to ask for its hours: after its state has changed, and now and then."""
+        peer = min(self.reports, key=lambda peer: self._peers[peer].asked_s, default=None)
+        if peer is None or now_s < self._peers[peer].asked_s + HOURS_EVERY_S:
+            return None
+        self._peers[peer].asked_s = now_s
         return peer
 
     def pinged(self, peer: PeerID, *, answered: bool) -> None:

@@ -138,10 +138,21 @@ class LastContactRow(MemberRow):
     may_be_further: bool
 
 
+class LeftRow(MemberRow):
+    seconds_ago: int
+
+
+class HoursRow(MemberRow):
+    minutes_utc: list[list[int]]
+    """Pairs of the minutes of the day at which the member starts and stops training."""
+
+
 class PresenceSection(ServiceSection):
     reports: list[SelfReportRow]
     absent: list[MemberRow]
     last_contacts: NotRequired[list[LastContactRow]]
+    left: NotRequired[list[LeftRow]]
+    hours: NotRequired[list[HoursRow]]
     responding: NotRequired[int]
     others_left: NotRequired[bool]
 
@@ -216,6 +227,11 @@ class ContributorRow(MemberRow):
     accepted: int
     unconfirmed: int
     joined_step: int
+    total: NotRequired[int]
+    """The highest sum of `accepted` and `unconfirmed` so far."""
+    per_second: NotRequired[float | None]
+    """The speed at which it last worked."""
+    is_idle: NotRequired[bool]
 
 
 class ContributionsTable(TypedDict):

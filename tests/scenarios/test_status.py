@@ -243,3 +243,51 @@ def test_missed_rounds_are_a_problem_only_while_a_member_should_average():
         assert not problems_after_misses(seated)
 
     play(scenario)
+
+
+@pytest.mark.parametrize("kind", ["collective", "gossip"])
+def test_the_roster_keeps_the_work_and_names_of_members_that_have_gone(kind):
+    def rows(node):
+        return {row.name: row for row in view(node).roster.rows}
+
+    async def watch(node):
+        totals = {}
+        while True:
+            for name, row in rows(node).items():
+                assert row.total >= totals.get(name, 0), name
+                totals[name] = row.total
+            await trio.sleep(1)
+
+    async def scenario(world):
+        a, b, c = await training(world, kind, a="", b="", c="")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch, a)
+            await world.until(lambda: all(row.per_second for row in rows(a).values()), 300)
+            await b.output("leave")
+            await world.until(lambda: rows(a)["b"].has_left, 60)
+            assert re.search(r"^b +left .* tokens$", await a.output("top"), re.MULTILINE)
+            await c.kill()
+            await trio.sleep(200)
+            nursery.cancel_scope.cancel()
+        before = rows(a)
+        await a.stop()
+        a.start()
+        await world.until(lambda: a.status() and "b" in rows(a) and rows(a)["b"].total)
+        assert re.search(r" b: left \d min ago, [\d,]+ tokens", await status(a))
+        assert re.search(r" c: last seen \d min ago, [\d,]+ tokens", await status(a))
+        assert rows(a)["c"].total == before["c"].total
+
+    play(scenario)
+
+
+def test_members_learn_each_others_hours():
+    async def scenario(world):
+        hour = time.localtime(unix_s()).tm_hour
+        a, b = await training(world, "gossip", a="", b=f"--schedule-hours {hour}-{(hour + 3) % 24}")
+        await world.until(lambda: a.status()["services"]["presence"]["hours"], 30)
+        [row] = a.status()["services"]["presence"]["hours"]
+        [[begin, end]] = row["minutes_utc"]
+        assert (row["peer_id"], (end - begin) % 1440) == (str(b.peer_id), 180)
+        assert (unix_s() // 60 - begin) % 1440 < 180
+
+    play(scenario)

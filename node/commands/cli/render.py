@@ -13,6 +13,7 @@ from murmura.node.modes import MODES
 from murmura.node.stored.status_view.facts import Fact
 from murmura.node.stored.status_view.figures import ProgressFigures, figure_text
 from murmura.node.stored.status_view.notices import Notice, abridged, failed_dials
+from murmura.node.stored.status_view.roster import roster_facts
 from murmura.node.stored.status_view.view import StatusView, view_of
 from murmura.protocols.shown import duration, listed, shown_all
 from murmura.protocols.status.node import LimitsStatus, NodeStatus, ResourcesStatus, named_sections
@@ -79,7 +80,7 @@ def _swarm(view: StatusView) -> Iterator[Fact]:
             hosts = listed([view.members.name_of(peer) for peer in stage.hosts])
             yield Fact(f"stage {stage.number}", f"{hosts or 'no host'}: {facts}")
     yield from view.findings
-    yield Fact("accepted", view.accepted)
+    yield from roster_facts(view.roster, view.members.own_id)
     yield from view.membership
     yield from view.lending
     yield Fact("run", f"{view.run_name} {view.run_id} {view.mode}".rstrip())

@@ -35,6 +35,7 @@ from murmura.node.machine.host.hints import complete_hints
 from murmura.node.stored.status_view.facts import Fact
 from murmura.node.stored.status_view.figures import figure_text
 from murmura.node.stored.status_view.notices import abridged
+from murmura.node.stored.status_view.roster import roster_facts
 from murmura.node.stored.status_view.sections import section_of
 from murmura.node.stored.status_view.view import StatusView, view_of
 from murmura.protocols.shown import duration, listed, shown_all
@@ -188,7 +189,7 @@ def _facts(view: StatusView) -> Iterator[Text]:
         Fact("answers", view.answers),
         *view.work,
         *view.findings,
-        Fact("accepted", view.accepted),
+        *roster_facts(view.roster, view.members.own_id),
         *view.membership,
         *view.lending,
     )

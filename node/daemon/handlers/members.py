@@ -25,14 +25,16 @@ async def member_rows(participation: Participation, params: Params) -> list[TopR
     connected = set(await participation.machine.host.peers())
     asked = [*sorted(connected), *sorted(remembered - connected)][:_ASKED_MAX]
     statuses = await STATUS.ask_all(participation.caller, asked, DETAILED)
+    presence = participation.machine.services.find(Presence)
+    left = presence.left if presence else ()
     rows = {me: _row(me, detailed_status(participation))}
     for peer in sorted(asked):
         status = statuses.get(peer)
         if status is None and peer in remembered:
-            rows[peer] = {"address": f"/p2p/{peer}", "status": None, "problem": "no response"}
+            problem = "has left" if peer in left else "no response"
+            rows[peer] = {"address": f"/p2p/{peer}", "status": None, "problem": problem}
         elif status is not None and status.run == participation.membership.run_id:
             rows[peer] = _row(peer, status)
-    presence = participation.machine.services.find(Presence)
     reports = presence.table.reports | {me: presence.own_report()} if presence else {}
     problems = {peer: its.problem for peer, its in reports.items() if its.problem}
     names = participation.names.known | {me: participation.machine.config.name}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+import time
 from contextlib import suppress
 from typing import Final
 
@@ -13,11 +14,22 @@ from murmura.node.daemon.monitoring.status import unhealthy_reasons
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.reachability.connections import LAST_PING_S
+from murmura.protocols.end_date import in_utc
 from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
-from murmura.protocols.last_contacts import LastContacts
+from murmura.protocols.last_contacts import Contact, LastContacts
 from murmura.protocols.lifecycle import LifecycleState
-from murmura.protocols.presence import PROBLEM_MAX, SERVICE, PresenceTable, SelfReport, Update
+from murmura.protocols.pausing import Hours, hours_from_text
+from murmura.protocols.presence import (
+    HOURS_SERVICE,
+    PROBLEM_MAX,
+    SERVICE,
+    HoursRequest,
+    PresenceTable,
+    Schedule,
+    SelfReport,
+    Update,
+)
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.status.services import PresenceSection
@@ -27,6 +39,7 @@ from murmura.swarm.runtime.calls.rpc import Rpc
 from murmura.swarm.runtime.state.sealed import read_record, write_sealed
 
 PRESENCE: Final = Rpc(SERVICE, plain(Update), EMPTY, timeout_s=20.0)
+HOURS: Final = Rpc(HOURS_SERVICE, plain(HoursRequest), plain(Schedule), timeout_s=20.0)
 WITHHELD: Final = "a problem, which `murmura status` explains on its machine"
 _TICK_S: Final = 2.0
 _PAUSE_MAX_S: Final = 1e9
@@ -52,13 +65,13 @@ class Presence:
         self._path = membership.folder / _FILE
         self._contacts = read_record(LastContacts, self._path, membership.run_id) or LastContacts()
         self._stored_s = -math.inf
-        self._stored_count = len(self._contacts.contacts)
+        self._stored_facts = self._facts
         self._has_had_company = False
         participation.names.learn({each.peer: each.name for each in self._contacts.contacts})
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         machine = self._machine
-        await self._endpoints.open(PRESENCE.serve(self._answer))
+        await self._endpoints.open(PRESENCE.serve(self._answer) | HOURS.serve(self._tell_hours))
         task_status.started()
         async with trio.open_nursery() as nursery:
             while True:
@@ -69,6 +82,9 @@ class Presence:
                 peer = self.table.take_ping(trio.current_time())
                 if peer is not None and not machine.rates.is_exhausted:
                     nursery.start_soon(self._ping, peer)
+                peer = self.table.take_question(trio.current_time())
+                if peer is not None and not machine.rates.is_exhausted:
+                    nursery.start_soon(self._ask_hours, peer)
                 await trio.sleep(_TICK_S)
 
     async def drain(self, deadline_s: float) -> None:
@@ -86,6 +102,9 @@ class Presence:
                 nursery.cancel_scope.cancel()
 
     def status(self) -> PresenceSection:
+        absent = self._contacts.without(self.table.reports)
+        hours = {contact.peer: contact.hours for contact in self._contacts.contacts}
+        hours[self._machine.peer_id] = self._own_hours()
         return {
             "reports": [
                 {
@@ -100,14 +119,30 @@ class Presence:
             "last_contacts": [
                 {
                     "peer_id": str(contact.peer),
-                    "seconds_ago": max(0, round(unix_s() - contact.unix_s)),
+                    "seconds_ago": _seconds_since(contact),
                     "may_be_further": self._has_invited and not contact.has_stopped,
                 }
-                for contact in self._contacts.without(self.table.reports)
+                for contact in absent
+                if not contact.has_left
+            ],
+            "left": [
+                {"peer_id": str(contact.peer), "seconds_ago": _seconds_since(contact)}
+                for contact in absent
+                if contact.has_left
+            ],
+            "hours": [
+                {"peer_id": str(peer), "minutes_utc": [[each.begin, each.end] for each in its]}
+                for peer, its in hours.items()
+                if its
             ],
             "responding": self.table.responding,
             "others_left": self.table.others_left,
         }
+
+    @property
+    def left(self) -> list[PeerID]:
+        """The members that have left for good, also before this start."""
+        return self._contacts.left
 
     def own_report(self) -> SelfReport:
         participation = self._participation
@@ -145,17 +180,22 @@ class Presence:
     @property
     def _is_left_to_finish(self) -> bool:
         """Whether the others have announced their stop, and this node is to deliver the result."""
-        contacts = self._contacts.contacts
+        contacts = self._contacts.without(self.left)
         have_stopped = bool(contacts) and all(contact.has_stopped for contact in contacts)
         return self._machine.config.deliver and have_stopped
 
+    @property
+    def _facts(self) -> set[object]:
+        """What is stored as soon as it changes."""
+        return {(each.peer, each.has_left, each.hours) for each in self._contacts.contacts}
+
     def _store_if_due(self) -> None:
         is_old = self.table.reports and trio.current_time() >= self._stored_s + _STORE_S
-        if is_old or len(self._contacts.contacts) != self._stored_count:
+        if is_old or self._facts != self._stored_facts:
             self._store_contacts()
 
     def _store_contacts(self) -> None:
-        self._stored_count = len(self._contacts.contacts)
+        self._stored_facts = self._facts
         self._stored_s = trio.current_time()
         with suppress(OSError):
             write_sealed(self._path, self._participation.membership.run_id, encode(self._contacts))
@@ -178,12 +218,29 @@ class Presence:
     async def _ping(self, peer: PeerID) -> None:
         self.table.pinged(peer, answered=await self._machine.network.ping(peer, LAST_PING_S))
 
+    async def _ask_hours(self, peer: PeerID) -> None:
+        with suppress(*CALL_FAILURES):
+            schedule = await HOURS.ask(self._participation.caller, peer, HoursRequest())
+            self._contacts = self._contacts.with_hours(peer, schedule.hours)
+
+    def _own_hours(self) -> tuple[Hours, ...]:
+        hours = map(hours_from_text, self._machine.config.schedule_hours)
+        return in_utc(hours, time.localtime(unix_s()).tm_gmtoff)
+
+    @HOURS.handler
+    async def _tell_hours(self, incoming: Incoming, request: HoursRequest) -> Schedule:
+        return Schedule(self._own_hours())
+
     @PRESENCE.handler
     async def _answer(self, incoming: Incoming, update: Update) -> None:
         self.table.received(incoming.peer, update)
         self._note_company()
         if update.report:
             self._participation.names.learn({incoming.peer: update.report.name})
+
+
+def _seconds_since(contact: Contact) -> int:
+    return max(0, round(unix_s() - contact.unix_s))
 
 
 def _minute_after(seconds: float) -> int:

@@ -26,6 +26,7 @@ from murmura.node.stored.history.participants import read_attendance, write_atte
 from murmura.node.stored.lifetime import Work, totals, work_elsewhere, work_of
 from murmura.node.stored.run.siblings import read_siblings
 from murmura.protocols.contributions.ledger import ENTRIES_MAX, LedgerState, Terms
+from murmura.protocols.contributions.pace import Pace
 from murmura.protocols.contributions.report import REPORTED_MAX, ContributionsReport, summarize
 from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import check_address
@@ -69,6 +70,7 @@ class Crediting:
         self._switched = trio.Event()
         self._own = {participation.peer_id, *read_siblings(participation.membership.folder)}
         self._elsewhere: list[Work] = []
+        self._pace = Pace()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         participation = self._participation
@@ -96,6 +98,11 @@ class Crediting:
         report = self._participation.contributions
         lifetime = totals([*self._elsewhere, work_of(report.entries, report.unit, self._own)])
         table = summarize(report.entries, report.unit)
+        for row, entry in zip(table["contributors"], report.entries, strict=True):
+            speed = self._pace.speed(entry.peer)
+            row["total"] = round(self._pace.total(entry.peer) * report.unit.per_sample)
+            row["per_second"] = speed and round(speed * report.unit.per_sample, 3)
+            row["is_idle"] = self._pace.is_idle(trio.current_time(), entry.peer)
         return {
             "unit": table["unit"],
             "contributors": table["contributors"],
@@ -133,6 +140,7 @@ class Crediting:
 
     def _note_switch(self) -> None:
         """Members must not get the old table from a node that is on their lineage."""
+        self._pace = Pace()  # the run has discarded work
         self._publish_table()
         self._switched.set()
 
@@ -150,6 +158,7 @@ class Crediting:
             unit=unit_of(participation.run),
             entries=participation.ledger.entries()[:REPORTED_MAX],
         )
+        self._pace.observe(trio.current_time(), participation.contributions.entries)
 
     async def _keep_saving(self) -> None:
         while True:

@@ -58,20 +58,22 @@ function coloured(element, peer) {
   return element;
 }
 
-// --- contributions ---
+// --- the roster ---
 
-function showContributions({ unit = "tokens", contributors = [] } = {}, { members: { own_id: own }, activity }) {
-  const work = (row) => row.accepted + row.unconfirmed;
-  const total = contributors.reduce((sum, row) => sum + work(row), 0);
-  byId("contributions-note").textContent = contributors.length
-    ? `Accepted ${unit} were recorded by other members. Unconfirmed ${unit}, such as those trained alone, are self-reported. The share counts both.`
+function showRoster({ roster: { unit, rows, outlook }, members: { own_id: own }, activity }) {
+  const total = rows.reduce((sum, row) => sum + row.total, 0);
+  byId("contributions-note").textContent = total
+    ? `Other members have recorded these ${unit}, except the unconfirmed ones, such as those trained alone.`
     : activity.idle_reason ? "This node learns of the members' work once it trains." : "No work has been accepted yet.";
-  byId("contributions").hidden = !contributors.length;
-  byId("contributors").replaceChildren(...contributors.map((row) => {
-    const share = total ? `${((100 * work(row)) / total).toFixed(contributors.length > 10 ? 1 : 0)}%` : "–";
-    const cells = [peerChip(row.peer_id, own), figure(row.accepted), figure(row.unconfirmed || null), share];
-    return make("tr", row.peer_id === own ? { class: "pinned" } : {}, ...cells.map((cell) => make("td", {}, cell)));
+  byId("contributions").hidden = !total;
+  byId("speed-title").textContent = `${capitalized(unit)}/s`;
+  byId("contributors").replaceChildren(...rows.map((row) => {
+    const share = total ? `${((100 * row.total) / total).toFixed(rows.length > 10 ? 1 : 0)}%` : "–";
+    const member = make("td", {}, peerChip(row.peer_id, own), make("div", { class: "note" }, row.absence || row.role));
+    const cells = [figure(row.per_second), figure(row.total), figure(row.unconfirmed || null), share];
+    return make("tr", row.peer_id === own ? { class: "pinned" } : {}, member, ...cells.map((cell) => make("td", {}, cell)));
   }));
+  list(byId("outlook"), pairs(outlook));
 }
 
 // --- the map, one for each mode ---
@@ -211,7 +213,7 @@ function showStatus(status) {
   byId("figures").replaceChildren(...tiles.map(({ label, text }) => make("div", { class: "figure" }, make("b", {}, text), make("span", {}, label))));
   byId("answers").hidden = !view.scores.length;
   list(byId("scores"), pairs(view.scores));
-  showContributions(status.services.contributions, view);
+  showRoster(view);
   showSamples(section);
   showSwarm(section, view);
   list(byId("part"), [

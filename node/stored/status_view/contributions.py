@@ -1,4 +1,4 @@
-"""Contributions as text."""
+"""Another node's table of contributions as text."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ _LEADERS: Final = 3
 """Only these are named in a larger group."""
 
 
-def contributions_text(table: ContributionsTable | None, own: str = "") -> str:
-    """List the largest contributors of a summarized table, and the peer `own`; empty without any."""
+def contributions_text(table: ContributionsTable | None) -> str:
+    """List the largest contributors of a summarized table; empty without any."""
     if not table:
         return ""
     rows = table.get("contributors", [])
     count = _NAMED_MAX if len(rows) <= _NAMED_MAX else _LEADERS
-    named = [row for rank, row in enumerate(rows) if rank < count or row["peer_id"] == own]
+    named = rows[:count]
     parts = [
         f"{shown(row['name'] or name_of(row['peer_id'], {}))} {_work(row, table['unit'])}"
         for row in named

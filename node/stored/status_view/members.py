@@ -101,12 +101,17 @@ def members_of(report: NodeStatus) -> MembersView:
     )
 
 
+def ago(seconds: int) -> str:
+    if seconds < 60:
+        return "under a minute ago"
+    return f"{duration(60 * (seconds // 60)).removesuffix(' 0 s')} ago"
+
+
 def _away(row: LastContactRow, names: Mapping[str, str]) -> Away:
     seconds = row["seconds_ago"]
-    ago = duration(60 * (seconds // 60)).removesuffix(" 0 s") if seconds >= 60 else "under a minute"
     return Away(
         peer_id=row["peer_id"],
-        label=f"{name_of(row['peer_id'], names)} (last contact {ago} ago)",
+        label=f"{name_of(row['peer_id'], names)} (last contact {ago(seconds)})",
         may_be_further=row["may_be_further"] and seconds >= _RESTART_S,
     )
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 
 from murmura.node.stored.status_view.activity import remote_activity
 from murmura.node.stored.status_view.members import name_of
+from murmura.node.stored.status_view.roster import Roster, RosterRow, speed_text
 from murmura.protocols.shown import shown_all
 from murmura.protocols.status.remote import TopRow
 
@@ -27,22 +28,43 @@ class NodeRow:
     role: str | None = None
     step: int | None = None
     peers: int | None = None
-    accepted: str | None = None
+    work: str | None = None
+    speed: str | None = None
+    has_left: bool = False
     problem: str | None = None
     """In the node's own words."""
 
 
-def rows_of(nodes: Sequence[TopRow]) -> list[NodeRow]:
-    """Interpret the `nodes` of `murmura top --json`."""
-    accepted = _accepted(nodes)
-    return [_row(shown_all(node), accepted.get(_peer_id(node))) for node in nodes]
+def rows_of(nodes: Sequence[TopRow], roster: Roster | None = None) -> list[NodeRow]:
+    """Interpret the `nodes` of `murmura top --json`, with the local node's roster if there is one."""
+    if roster is None:
+        accepted = _accepted(nodes)
+        return [replace(_row(shown_all(n)), work=accepted.get(_peer_id(n))) for n in nodes]
+    rows = {_peer_id(node): _row(shown_all(node)) for node in nodes}
+    for member in roster.rows:
+        unasked = NodeRow(address=f"/p2p/{member.peer_id}", name=member.name, activity="")
+        rows[member.peer_id] = _completed(rows.get(member.peer_id, unasked), member, roster.unit)
+    return list(rows.values())
 
 
-def _row(node: TopRow, accepted: str | None) -> NodeRow:
+def _completed(row: NodeRow, member: RosterRow, unit: str) -> NodeRow:
+    row = replace(
+        row,
+        role=member.role or row.role,
+        work=f"{member.total:,} {unit}" if member.total else None,
+        speed=None if member.per_second is None else speed_text(member.per_second),
+    )
+    if row.responds:
+        return row
+    activity = member.absence or row.activity or "not asked"
+    return replace(row, name=member.name, activity=activity, has_left=member.has_left)
+
+
+def _row(node: TopRow) -> NodeRow:
     status = node["status"]
     own_name = status.get("name") if status else None
     name = own_name or node.get("name") or name_of(_peer_id(node), {})
-    row = NodeRow(address=node["address"], name=name, activity="", accepted=accepted)
+    row = NodeRow(address=node["address"], name=name, activity="")
     if status is None:
         return replace(row, activity=node["problem"] or "")
     if status["state"] is None:

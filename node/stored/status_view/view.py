@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from murmura.node.stored.status_view.activity import ActivityView, activity_of
-from murmura.node.stored.status_view.contributions import contributions_text
 from murmura.node.stored.status_view.facts import (
     Fact,
     averaging_facts,
@@ -18,6 +17,7 @@ from murmura.node.stored.status_view.figures import ProgressFigures, Tile, figur
 from murmura.node.stored.status_view.lending import actions_of, lending_facts, lifetime_text
 from murmura.node.stored.status_view.members import MembersView, members_of
 from murmura.node.stored.status_view.notices import Notice, notices_of, problems_of
+from murmura.node.stored.status_view.roster import Roster, roster_of
 from murmura.node.stored.status_view.sections import section_of
 from murmura.node.stored.status_view.stages import Stage, stages_of
 from murmura.protocols.answers import Answers, answers_text
@@ -62,7 +62,7 @@ class StatusView:
     stages: tuple[Stage, ...]
     findings: tuple[Fact, ...]
     averaging: tuple[Fact, ...]
-    accepted: str
+    roster: Roster
     membership: tuple[Fact, ...]
     lending: tuple[Fact, ...]
     lifetime: str
@@ -107,7 +107,7 @@ def view_of(status: NodeStatus) -> StatusView:
         stages=stages,
         findings=tuple(pipeline_facts(pipeline, members, stages)),
         averaging=tuple(averaging_facts(services.get("collective", {}))),
-        accepted=contributions_text(services.get("contributions"), members.own_id),
+        roster=roster_of(report, members, activity),
         membership=tuple(membership_facts(report)),
         lending=tuple(lending_facts(report)),
         lifetime=lifetime_text(report),

@@ -176,11 +176,11 @@ def test_contributions_and_the_latest_amendment_are_shown() -> None:
     report["services"]["contributions"] = {"unit": "tokens", "contributors": [row]}
     report["services"]["amendments"] = {"applied": applied}
     assert list(status_lines(report))[3:5] == [
-        r"accepted   a\x1b 4,096 tokens (+64 unconfirmed)",
+        "work       attic: 4,160 tokens (64 unconfirmed)",
         "amendment  2 at step 2,000: more steps",
     ]
     row["accepted"] = 0
-    assert r"accepted   a\x1b 64 tokens (self-reported)" in status_lines(report)
+    assert "work       attic: 64 tokens (self-reported)" in status_lines(report)
 
 
 def test_a_suspended_member_is_named() -> None:

@@ -246,6 +246,6 @@ def test_64_members_fit_one_screen_with_this_nodes_own_work() -> None:
     assert len(drawn(watched, 80).splitlines()) <= 24
     assert "and 51 more" in drawn(watched, 80)
     text = "\n".join(status_lines(report))
-    assert f"{PEER[-8:]} 7 tokens; 60 more" in text
+    assert "attic: 7 tokens\n           60 more" in text
     assert "suspect    17 more" in text
     assert sum("too large" in line for line in status_lines(report, everything=True)) == 20

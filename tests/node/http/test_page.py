@@ -224,9 +224,10 @@ def test_a_finished_run_shows_its_history_and_contributors(
         for kind, step in steps.items():
             left = page.locator(f"#loss .{kind}").bounding_box()["x"] - plot["x"]
             assert left == pytest.approx(plot["width"] * step / 120, abs=1)
-        assert page.locator("#contributors td").all_inner_texts()[:4] == [
+        assert page.locator("#contributors td").all_inner_texts()[:5] == [
             MARKUP,
-            "1,600",
+            "\N{EN DASH}",
+            "8,600",
             "7,000",
             "86%",
         ]

@@ -7,17 +7,21 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from dataclasses import asdict
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import click
 
 from murmura.node import exit_codes
 from murmura.node.commands.cli.chosen_node import ChosenNode
 from murmura.node.commands.cli.options import json_option, node_options, print_json
+from murmura.node.commands.cli.render import fact_lines
 from murmura.node.errors import NotRunningError
 from murmura.node.machine.light.ask import Asker
 from murmura.node.stored.status_view.remote import NodeRow, rows_of
+from murmura.node.stored.status_view.roster import Roster
+from murmura.node.stored.status_view.view import view_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.invite import check_address, dial_problem
 from murmura.protocols.shown import duration, shown
@@ -28,11 +32,14 @@ if TYPE_CHECKING:
 
 PEERS_MAX: Final = 256
 _COLUMNS: Final = ("node", "state", "for", "run", "mode", "role", "step", "steps/min", "peers")
-_NUMBERS: Final = ("step", "steps/min", "peers", "accepted")
+_NUMBERS: Final = ("step", "steps/min", "peers", "accepted", "work")
 _ORDER: Final = {"active": 1, "helping": 2, "on standby": 2}
 """On a full screen, all other states come first."""
 _FRAME_LINES: Final = 3
 _WIDE: Final = 100
+
+_Round: TypeAlias = tuple[list[TopRow], Roster | None]
+"""The nodes' answers. Only a local node has a roster."""
 
 
 @click.command()
@@ -61,8 +68,8 @@ def command(
     """Monitor the members of this node's run, or each PEER, in a live table until Ctrl-C.
 
     A PEER is a multiaddr, as printed by `murmura id`, and needs no local node. With only --join,
-    the table has the nodes that the invite names. Exits with code 0 if all nodes responded, and
-    69 otherwise.
+    the table has the nodes that the invite names. Exits with code 0 if all nodes responded or have
+    left the run, and 69 otherwise.
     """
     if join and not peers:
         peers = _invite_addresses(join)
@@ -73,18 +80,22 @@ def command(
         if problem is not None:
             raise click.UsageError(f"{shown(peer)}: {problem}")
     with ExitStack() as stack:
-        ask: Callable[[], list[TopRow]] = partial(_members, node)
+        ask: Callable[[], _Round] = partial(_members, node)
         if peers:
-            ask = stack.enter_context(Asker(peers, invite=join)).round
+            ask = partial(_peers, stack.enter_context(Asker(peers, invite=join)))
         if once or as_json or not sys.stdout.isatty():
-            return _print_once(ask(), as_json=as_json)
+            return _print_once(*ask(), as_json=as_json)
         return _live(ask, every)
 
 
-def _members(node: ChosenNode) -> list[TopRow]:
+def _peers(asker: Asker) -> _Round:
+    return asker.round(), None
+
+
+def _members(node: ChosenNode) -> _Round:
     try:
         with node.connect() as client:
-            return list(client.call("members"))
+            return list(client.call("members")), view_of(client.call("status")).roster
     except NotRunningError as error:
         hint = "start it with `murmura run`, or pass addresses or --join INVITE"
         raise NotRunningError("no node is running", hint) from error
@@ -103,31 +114,34 @@ def _invite_addresses(text: str) -> tuple[str, ...]:
     return tuple(first.values())
 
 
-def _print_once(rows: Sequence[TopRow], *, as_json: bool) -> int:
+def _print_once(rows: Sequence[TopRow], roster: Roster | None, *, as_json: bool) -> int:
     if as_json:
-        print_json({"schema_version": 1, "nodes": rows})
+        print_json({"schema_version": 1, "nodes": rows, "roster": roster and asdict(roster)})
     else:
-        for line in table_lines(rows, {}):
+        for line in table_lines(rows, {}, roster):
             click.echo(line)
-    answered = all(row["status"] is not None for row in rows)
+    left = {row.address for row in rows_of(rows, roster) if row.has_left}
+    answered = all(row["status"] is not None or row["address"] in left for row in rows)
     return exit_codes.OK if answered else exit_codes.UNAVAILABLE
 
 
-def _live(ask: Callable[[], list[TopRow]], every_s: float) -> int:
+def _live(ask: Callable[[], _Round], every_s: float) -> int:
     from rich.live import Live
 
     speed = Speed()
     rows: list[TopRow] = []
+    roster = None
     with Live(screen=True, auto_refresh=False) as live:
         while True:
             began_s = time.monotonic()
             try:
-                rows = ask()
+                rows, roster = ask()
             except NotRunningError as error:  # it restarts for a pause or an amendment
                 if not rows:
                     raise
                 rows = [{**rows[0], "status": None, "problem": error.reason}]
-            screen = live_table(rows, speed.saw(rows, began_s), *live.console.size)
+                roster = None
+            screen = live_table(rows, speed.saw(rows, began_s), *live.console.size, roster=roster)
             live.update(screen, refresh=True)
             time.sleep(max(0.0, began_s + every_s - time.monotonic()))
 
@@ -153,21 +167,34 @@ class Speed:
         return found
 
 
-def table_lines(rows: Sequence[TopRow], speeds: dict[str, float]) -> list[str]:
+def table_lines(
+    rows: Sequence[TopRow], speeds: dict[str, float], roster: Roster | None = None
+) -> list[str]:
     """Return the table as plain lines. Speeds need more than one round."""
-    views = rows_of(rows)
-    lines = _grid(views, speeds)
-    if not speeds:
+    views = rows_of(rows, roster)
+    lines = _grid(views, speeds, roster)
+    if not (speeds or roster):
         speed = _COLUMNS.index("steps/min")
         lines = [(*line[:speed], *line[speed + 1 :]) for line in lines]
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    return [
-        "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
-        for line in lines
-    ] + _problems(views)
+    return (
+        [
+            "  ".join(cell.ljust(width) for cell, width in zip(line, widths, strict=True)).rstrip()
+            for line in lines
+        ]
+        + _problems(views)
+        + _outlook(roster)
+    )
 
 
-def live_table(rows: Sequence[TopRow], speeds: dict[str, float], width: int, height: int) -> Group:
+def live_table(
+    rows: Sequence[TopRow],
+    speeds: dict[str, float],
+    width: int,
+    height: int,
+    *,
+    roster: Roster | None = None,
+) -> Group:
     """Return a screen of this size. If not all nodes fit, those that need attention do."""
     from rich.console import Group
     from rich.table import Table
@@ -177,20 +204,21 @@ def live_table(rows: Sequence[TopRow], speeds: dict[str, float], width: int, hei
         """Strings from nodes are never parsed as markup."""
         return Text(text, style, no_wrap=True, overflow="ellipsis")
 
-    views = rows_of(rows)
-    header, *grid = _grid(views, speeds)
+    views = rows_of(rows, roster)
+    header, *grid = _grid(views, speeds, roster)
     nodes = [dict(zip(header, cells, strict=True)) for cells in grid]
-    silent = [node for node, view in zip(nodes, views, strict=True) if not view.responds]
-    answered = [node for node in nodes if node not in silent]
+    answered = [node for node, view in zip(nodes, views, strict=True) if view.responds]
+    silent = [(node, view) for node, view in zip(nodes, views, strict=True) if not view.responds]
+    silent.sort(key=lambda pair: pair[1].has_left)
     common = [key for key in ("run", "mode") if len({node[key] for node in answered}) == 1]
     states = Counter(node["state"] for node in answered).most_common()
     title = (
-        f"{len(answered)} of {len(rows)} nodes responding",
+        f"{len(answered)} of {sum(not view.has_left for view in views)} nodes responding",
         ", ".join(f"{count} {state}" for state, count in states),
         " ".join(answered[0][key] for key in common).strip(),
     )
     problems = _problems(views)[: height // 4]
-    room = max(1, height - _FRAME_LINES - len(problems))
+    room = max(1, height - _FRAME_LINES - len(problems) - len(_outlook(roster)))
     if len(nodes) > room:
         answered[1:] = sorted(answered[1:], key=lambda node: _ORDER.get(node["state"], 0))
     silent = silent[: max(room // 2, room - len(answered))]
@@ -200,26 +228,38 @@ def live_table(rows: Sequence[TopRow], speeds: dict[str, float], width: int, hei
     omitted = common if width >= _WIDE else [*common, "for"]
     columns = [key for key in header if key not in omitted]
     for key in columns:
-        is_number = key in _NUMBERS
+        is_number = key in _NUMBERS or key.endswith("/s")
         table.add_column(line(key), justify="right" if is_number else "left", no_wrap=is_number)
     for node in answered:
         table.add_row(*(line(node[key]) for key in columns))
-    notes = [line(f"{node['node']} {node['state']}", "red") for node in silent]
+    notes = [line(_silence(view), "dim" if view.has_left else "red") for _, view in silent]
     notes += [line(problem, "yellow") for problem in problems]
     if hidden := len(nodes) - len(answered) - len(silent):
         notes.append(line(f"{hidden} more; --once lists them", "dim"))
+    notes += map(line, _outlook(roster))
     return Group(line("; ".join(filter(None, title)), "bold"), table, *notes)
 
 
-def _grid(rows: Sequence[NodeRow], speeds: dict[str, float]) -> list[tuple[str, ...]]:
-    """Return the header and a line for each node."""
-    if not any(row.accepted for row in rows):
-        return [_COLUMNS, *(_cells(row, speeds) for row in rows)]
-    return [(*_COLUMNS, "accepted"), *((*_cells(row, speeds), row.accepted or "-") for row in rows)]
+def _grid(
+    rows: Sequence[NodeRow], speeds: dict[str, float], roster: Roster | None
+) -> list[tuple[str, ...]]:
+    """Return the header and a line for each node. The roster has each member's own speed."""
+    if roster:
+        header = tuple(f"{roster.unit}/s" if key == "steps/min" else key for key in _COLUMNS)
+        lines = [_cells(row, row.speed) for row in rows]
+    else:
+        header = _COLUMNS
+        shown_speeds = {address: f"{speed:.1f}" for address, speed in speeds.items()}
+        lines = [_cells(row, shown_speeds.get(row.address)) for row in rows]
+    if not any(row.work for row in rows):
+        return [header, *lines]
+    return [
+        (*header, "work" if roster else "accepted"),
+        *((*line, row.work or "-") for line, row in zip(lines, rows, strict=True)),
+    ]
 
 
-def _cells(row: NodeRow, speeds: dict[str, float]) -> tuple[str, ...]:
-    speed = speeds.get(row.address)
+def _cells(row: NodeRow, speed: str | None) -> tuple[str, ...]:
     values = (
         row.name,
         row.activity,
@@ -228,11 +268,19 @@ def _cells(row: NodeRow, speeds: dict[str, float]) -> tuple[str, ...]:
         row.mode,
         row.role,
         row.step,
-        None if speed is None else f"{speed:.1f}",
+        speed,
         row.peers,
     )
     unknown = "-" if row.has_details else ""
     return tuple(unknown if value in (None, "") else str(value) for value in values)
+
+
+def _silence(row: NodeRow) -> str:
+    return f"{row.name} {row.activity}" + (f"; {row.work}" if row.work else "")
+
+
+def _outlook(roster: Roster | None) -> list[str]:
+    return list(fact_lines(roster.outlook)) if roster else []
 
 
 def _problems(rows: Sequence[NodeRow]) -> list[str]:
