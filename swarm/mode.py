@@ -285,6 +285,8 @@ class Progress:
     """Advice that does not make the node unhealthy."""
     disputed: bool = False
     """A host is accused of wrong results, so even the last step may be undone."""
+    only_follows: bool = False
+    """It has no work that could change the result, so members need not wait for it to save theirs."""
 
     def status(self) -> ProgressStatus:
         return {

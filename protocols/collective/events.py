@@ -184,6 +184,8 @@ class StateFailed:
     peer: PeerID
     was_tested: bool = False
     """It arrived, and failed the loss test."""
+    is_put_off: bool = False
+    """It has not begun, because this peer is not admitted yet. No other source is tried."""
 
 
 @dataclass(frozen=True, slots=True)

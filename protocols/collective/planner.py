@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from murmura.protocols.averaging.messages import MEMBERS_MAX
+from murmura.protocols.collective.forecast import Group, trainers_needed
 from murmura.protocols.collective.plan import (
     BOOST_MAX,
     SECONDS_MAX,
@@ -119,6 +120,12 @@ def resumed_plan(budget: Budget, plan: Plan, version: int) -> Plan:
     )
 
 
+def is_open_ended(budget: Budget, plan: Plan) -> bool:
+    """Tell whether a lone member's round is long for a download, and ends as soon as that does."""
+    is_stretched = len(plan.shares) == 1 and plan.stretch > 1
+    return budget.spares and is_stretched and plan.version < budget.steps
+
+
 def next_plan(
     budget: Budget,
     plan: Plan,
@@ -126,12 +133,14 @@ def next_plan(
     reports: Mapping[bytes, WorkReport],
     *,
     alone_s: float = 0.0,
+    open_s: float = 0.0,
 ) -> tuple[OuterRates, Plan]:
     """Return the outer rates of the round that has ended at `version`, and the next round's plan.
 
     Args:
       alone_s: the time that this peer needs for a round by itself. It counts only in a group of
         one, where nobody else derives the plan.
+      open_s: how long the round of such a peer should last, because others are downloading.
     """
     everybody = _members(plan, reports)
     credited = [member.report.samples for member in everybody]
@@ -146,6 +155,10 @@ def next_plan(
     # Rounds start short, because nothing has been measured yet.
     factor = max(stretch, alone_stretch(setup, alone_s) if len(reports) == 1 else 1)
     span = min(factor * sum(setup.targets), budget.samples // ROUNDS_MIN, 2 * done)
+    if open_s and len(reports) == 1:
+        stretch = max(stretch, 2)
+        steps = min(math.ceil(open_s / members[0].cost.step_s(budget.batch)), budget.steps)
+        span = max(span, min(steps * budget.batch, budget.samples - done - 2 * budget.batch))
     targets = [
         batch * max(1, round(target / batch * span / sum(setup.targets)))
         for batch, target in zip(setup.batches, setup.targets, strict=True)
@@ -162,9 +175,15 @@ def next_plan(
 
     shares = []
     cursor = plan.cursor % _POSITIONS
-    free = max(0, left - sum(member.report.backlog for member in members))
-    for member, batch, target, want in zip(members, setup.batches, targets, wanted, strict=True):
-        backlog = member.report.backlog
+    backlogs = [member.report.backlog for member in members]
+    if is_open_ended(budget, plan) and members[0].name == plan.shares[0].name:
+        returned = min(max(0, backlogs[0] - wanted[0]), plan.shares[0].count, cursor)
+        backlogs[0] -= returned  # the end of its samples, which are the last ones assigned
+        cursor -= returned
+    free = max(0, left - sum(backlogs))
+    for member, batch, target, want, backlog in zip(
+        members, setup.batches, targets, wanted, backlogs, strict=True
+    ):
         count = min(max(0, want - backlog), free)
         share = Share(
             name=member.name,
@@ -302,12 +321,33 @@ def _best_group(
     )
     groups = ([m for m in everybody if m.name not in left] for left in dict.fromkeys(suspects))
     best = max(map(option, groups), key=lambda found: found[1].useful_samples_per_s)
-    speed = best[1].useful_samples_per_s
-    if speed < STANDBY_GAIN * whole[1].useful_samples_per_s:
-        return *whole, 0
-    if len(everybody) > 2 and 2 * len(best[0]) <= len(everybody):
+    if best[1].useful_samples_per_s < STANDBY_GAIN * whole[1].useful_samples_per_s:
+        best = whole
+    elif _is_minority(best[0], everybody):
         few, all_ = (option(_doubted(group, everybody))[1] for group in (best[0], everybody))
         if few.useful_samples_per_s < STANDBY_GAIN * all_.useful_samples_per_s:
-            return *whole, 0
-    pause = int(_RETRY_ROUNDS * max(link_s, slowest_s) * speed / budget.batch)
+            best = whole
+    if budget.spares:
+        best = option(_needed(budget, best[0], everybody, best[2]))
+    pause = int(_RETRY_ROUNDS * max(link_s, slowest_s) * best[1].useful_samples_per_s / budget.batch)
     return *best, max(1, budget.steps // ROUNDS_MIN, pause)
+
+
+def _is_minority(group: Sequence[_Member], everybody: Sequence[_Member]) -> bool:
+    return len(everybody) > 2 and 2 * len(group) <= len(everybody)
+
+
+def _needed(
+    budget: Budget, group: Sequence[_Member], everybody: Sequence[_Member], link_s: float
+) -> Sequence[_Member]:
+    """Leave out the slowest members, as long as the run ends about as soon without them."""
+
+    def fastest(candidates: Sequence[_Member]) -> list[_Member]:
+        senior, *rest = candidates
+        ranked = [senior, *sorted(rest, key=lambda m: m.cost.step_s(1) * m.is_measured)]
+        count = trainers_needed(budget, Group(tuple(m.cost for m in ranked), link_s))
+        spares = {member.name for member in ranked[count:] if member.is_measured}
+        return [member for member in group if member.name not in spares]
+
+    kept = fastest(group)
+    return fastest(_doubted(group, everybody)) if _is_minority(kept, everybody) else kept

@@ -210,8 +210,10 @@ class PeerProgress:
             return
         self._fetching = None
         wanted = self._wanted[event.fragment]
+        if isinstance(event, StateFailed) and event.is_put_off:
+            wanted.donors.clear()
         # The source may have advanced since it reported that state.
-        if isinstance(event, StateFetched) and wanted.verdict.lineage_hash in event.hashes:
+        elif isinstance(event, StateFetched) and wanted.verdict.lineage_hash in event.hashes:
             self._fetched[event.fragment] = Taken(
                 event.version, event.hashes, event.has_ours, event.plan, wanted.step
             )

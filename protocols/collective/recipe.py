@@ -44,6 +44,9 @@ class Budget:
     steps: int
     batch: int
     recipe: Recipe
+    spares: bool = False
+    trainers_min: int = 1
+    """With `spares`, the members that the owner has asked for."""
 
     @property
     def samples(self) -> int:
@@ -59,6 +62,10 @@ class Cost:
 
     def step_s(self, batch: int) -> float:
         return self.overhead_s + batch * self.sample_s
+
+    def scaled_to(self, sample_s: float) -> Cost:
+        """Return the cost of a similar machine with another speed."""
+        return Cost(sample_s, self.overhead_s * sample_s / self.sample_s)
 
 
 @dataclass(frozen=True, slots=True)

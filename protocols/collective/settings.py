@@ -46,6 +46,7 @@ class CollectiveSpec:
         "spot_checks",
         "resume_exchanges",
         "expected_peers",
+        "spares",
     )
 
     local_steps: Annotated[int, Range(1, 1 << 20)] = 30
@@ -110,6 +111,9 @@ class CollectiveSpec:
     resume_exchanges: bool = False
     """If a member leaves during an average, the others keep the finished parts and repeat only its
     shard. Verified runs and `one_byte` always repeat the whole exchange."""
+    spares: bool = False
+    """With a `recipe`, a peer beyond `peers_to_start` trains only if the run then ends at least 5%
+    sooner. It measures its link and its speed before it downloads the model. The others are spares."""
 
     def __post_init__(self) -> None:
         refuse_excluded(self._features())
@@ -159,6 +163,12 @@ class CollectiveSpec:
             gather_ceiling_s=self.gather_ceiling_s,
             resumes=self.resume_exchanges,
         )
+
+    def uses_momentum(self, members: int) -> bool:
+        """Tell whether the next outer step of this many members reads DiLoCo's outer momentum."""
+        if self.recipe:
+            return RECIPES[self.recipe].has_momentum and members > 1
+        return self.outer_momentum > 0
 
     def kept_share(self, *, overlapped: bool) -> float:
         """Return the share of its local parameters that a peer keeps when it applies a mean."""
@@ -229,4 +239,4 @@ def budget_of(run: RunSpec) -> Budget:
     """Return the work of a run that has a recipe."""
     spec = run.settings(CollectiveSpec)
     recipe = replace(RECIPES[spec.recipe], mean_shrinks=spec.traits.mean_shrinks)
-    return Budget(run.training.steps, run.training.batch, recipe)
+    return Budget(run.training.steps, run.training.batch, recipe, spec.spares, spec.peers_to_start)

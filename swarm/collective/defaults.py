@@ -31,6 +31,7 @@ def _adaptive_rounds(work: Workload) -> Table:
         "recipe": Commented(
             recipe, "local batches, round length and outer rates adapt to the nodes"
         ),
+        "spares": Commented(True, "a further node trains only if the run then ends sooner"),
         "spot_checks": Commented(
             True, "a much faster node gets its full share once its work is verified"
         ),

@@ -12,8 +12,6 @@ BLOCKING_S_PER_100M: Final = 0.5
 """CPU seconds per round and 100M trained parameters, during which the peer does not train."""
 CODEC_S_PER_100M: Final = 1.1
 """The same for the codec thread, which works while chunks are in transit."""
-_STATE_BYTES: Final = {"diloco": 8}
-"""Per parameter, with the outer momentum. Other methods are assumed to share only the parameters."""
 
 
 def blocking_seconds(run: RunSpec) -> float:
@@ -27,8 +25,15 @@ def codec_seconds(run: RunSpec, nodes: int) -> float:
     return is_encoded * CODEC_S_PER_100M * trained_numbers(run) / 1e8
 
 
+def state_bytes(run: RunSpec, members: int = 1) -> int:
+    """Return what a joining peer downloads. Other methods are assumed to share only the parameters."""
+    spec = run.settings(CollectiveSpec)
+    vectors = 2 if spec.method == "diloco" and spec.uses_momentum(members) else 1
+    return 4 * vectors * trained_numbers(run)
+
+
 def join_seconds(
-    run: RunSpec, *, mean_bytes: float, round_s: float, download_bytes_s: float
+    run: RunSpec, members: int, *, mean_bytes: float, round_s: float, download_bytes_s: float
 ) -> float | None:
     """Return the time from a loaded model to the first step; None if rounds pass too quickly.
 
@@ -40,5 +45,4 @@ def join_seconds(
     replay_s = mean_bytes / download_bytes_s + blocking_seconds(run)
     if replay_s >= round_s:
         return None
-    state_bytes = _STATE_BYTES.get(run.settings(CollectiveSpec).method, 4) * trained_numbers(run)
-    return state_bytes / download_bytes_s / (1 - replay_s / round_s) + round_s / 2
+    return state_bytes(run, members) / download_bytes_s / (1 - replay_s / round_s) + round_s / 2

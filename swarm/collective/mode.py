@@ -281,6 +281,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         progress = dataclasses.replace(
             progress,
             in_run=progress.in_run and peer.core.state.ready,
+            only_follows=not (peer.core.state.ready or peer.core.state.options.kept),
             resting=peer.core.waits_for_peers > 0 and not peer.core.awaits_holder,
             samples_trained=self._local.recent.samples_trained,
             warnings=(*progress.warnings, *self._warnings(peer)),
@@ -378,7 +379,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
                 }
                 for index, fragment in enumerate(core.state.fragments)
             ],
-            "members": [{"peer_id": str(who)} for who in core.state.contacts],
+            "members": [{"peer_id": str(who), "role": peer.workload.role_of(who)} for who in core.state.contacts],
         }
         return {**peer.workload.detail(), **peer.defence.detail(), **status}
 

@@ -106,6 +106,10 @@ class PastRounds:
         """A member is absent, or is catching up."""
         self._needed_for = self._rounds_max + 1
 
+    @property
+    def is_expected(self) -> bool:
+        return self._needed_for > 0
+
     def add(self, lineage_hash: bytes, kept: KeptRound) -> None:
         self.rounds[lineage_hash] = kept
         self._needed_for = max(0, self._needed_for - 1)

@@ -29,6 +29,7 @@ from murmura.swarm.collective.defences.base import Defence, MeanRejectedError, S
 from murmura.swarm.collective.defences.screening import VOTES_SERVICE
 from murmura.swarm.collective.hooks import CollectiveHooks
 from murmura.swarm.collective.lineage import LINEAGE_SERVICE
+from murmura.swarm.collective.offering import Offering
 from murmura.swarm.collective.replica import OUTER
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.collective.replica.replica import Replica
@@ -37,6 +38,7 @@ from murmura.swarm.collective.rpcs import COLLECTIVE, COLLECTIVE_SERVICE
 from murmura.swarm.collective.speeds import SEATS, Speeds
 from murmura.swarm.collective.state_sync import StateSync
 from murmura.swarm.collective.workloads.base import Workload
+from murmura.swarm.collective.workloads.planned import PlannedWorkload
 from murmura.swarm.mode import RunContext
 from murmura.swarm.runtime.averaging.all_reduce import Averaged, Averager, RoundAbortedError
 from murmura.swarm.runtime.averaging.codecs import BlockCodec
@@ -96,6 +98,9 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
             defence=lambda: self.defence,
         )
         self.speeds = Speeds(context, resources, replica, workload, self._start)
+        self._offering = None
+        if isinstance(workload, PlannedWorkload) and replica.spec.spares:
+            self._offering = Offering(context, resources.caller, workload.core, self.speeds)
         self._rounds = [Round() for _ in replica.histories]
         for fragment in list(replica.maybe_submitted):
             _, self._rounds[fragment].proposal = replica.maybe_submitted.pop(fragment)
@@ -259,6 +264,9 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         if codec and self.replica.traits.gathers:  # encoding loses nothing, so it can be replayed
             chunk = await self._codec.run_own(codec.encode, proposal)
             return replace(mean, shards=(slice(0, len(proposal)),), chunks=(chunk,))
+        replay = self.sync.replay
+        if replay and not codec and replay.is_expected(wanted.fragment):
+            return await replay.encoded(mean)
         return mean
 
     # --- 5. the outer step ---
@@ -344,7 +352,11 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         self._driver.feed(events.StatusAnswered(trio.current_time(), peer, status, stance))
 
     async def _fetch(self, wanted: events.FetchState) -> None:
-        self._driver.feed(await self.sync.fetch(wanted))
+        if self._offering is None or await self._offering.may_fetch(wanted):
+            self._driver.feed(await self.sync.fetch(wanted))
+        else:
+            now_s = trio.current_time()
+            self._driver.feed(events.StateFailed(now_s, 0, wanted.peer, is_put_off=True))
 
     async def _adopt(self, fragment: int, counted: bool) -> None:
         record = self._rounds[fragment]
@@ -394,6 +406,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
     def wire(self) -> dict[str, Endpoint]:
         """Return the services that members call."""
         own = COLLECTIVE.serve(self.answer) | SEATS.serve(self.speeds.answer)
+        own |= self._offering.wire() if self._offering else {}
         return {**own, **self.averager.wire(), **self.sync.wire(), **self.defence.wire()}
 
     @COLLECTIVE.handler

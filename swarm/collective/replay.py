@@ -40,6 +40,7 @@ from murmura.swarm.runtime.averaging.parts import chunk_spans
 from murmura.swarm.runtime.averaging.tools import Chunk
 from murmura.swarm.runtime.calls import CALL_FAILURES, Answer, Incoming, Refusal
 from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.hosting import spool
 from murmura.swarm.runtime.hosting.errors import NonFiniteError
 from murmura.swarm.runtime.resources import Resources
 from murmura.swarm.runtime.state.chunks import CHUNK_BYTES_PER_S_MIN
@@ -122,6 +123,28 @@ class Replay:
         """A peer is downloading our state, and will need the rounds that pass meanwhile."""
         for kept in self._kept:
             kept.expect_request()
+
+    def is_expected(self, fragment: int) -> bool:
+        """Tell whether a peer is likely to ask for the next round."""
+        return self._kept[fragment].is_expected
+
+    async def encoded(self, mean: Mean) -> Mean:
+        """Round a lone peer's update as a group would, so that it can be replayed."""
+        size = self._replica.outer.parameters.nbytes
+        length = len(mean.vector[:])
+        codec = codecs.codec_of_means(codecs.CODECS[self._replica.spec.codec])
+        spans = list(chunk_spans(slice(0, length), CHUNK_ELEMENTS))
+
+        def encode() -> tuple[Chunk, ...]:
+            chunks = []
+            for span in spans:
+                chunks.append(codec.encode(block := mean.vector[span]))
+                spool.release(block)
+            return tuple(chunks)
+
+        chunks = await run_sized(self._thread, size, encode)
+        vector = EncodedVector(codec, spans, chunks)
+        return replace(mean, vector=vector, shards=(slice(0, length),), chunks=chunks)
 
     def adopted(self, fragment: int) -> None:
         """The state that was fetched last is now ours, so others can replay its rounds from us."""

@@ -97,6 +97,14 @@ class Speeds:
             self._applied.set()
             self._applied = trio.Event()
 
+    @property
+    def can_measure(self) -> bool:
+        return self._learner is not None and self._workload.core.state.options.has_data
+
+    async def own_sample_s(self, rows: int) -> float:
+        """Time the gradient of a batch, if `can_measure`."""
+        return await self._resources.compute.run_own(self._sample_s, rows)
+
     # --- asking ---
 
     async def ask(self, wanted: AskSpeed) -> SpeedOffered | SpeedTested:
@@ -161,13 +169,16 @@ class Speeds:
     # --- on the compute thread ---
 
     def _speed(self, test: SpeedTest | None) -> Speed:
-        assert self._learner is not None
         if test:
             return Speed(digests=self._digests(self._me, test, range(test.batches)))
         rows = math.ceil(self._run.training.batch / self._replica.spec.group_max)
+        return Speed(self._sample_s(rows))
+
+    def _sample_s(self, rows: int) -> float:
+        assert self._learner is not None
         batch = self._batch(b"", rows)
         seconds = min(self._learner.try_gradient(batch, _digest)[1] for _ in range(_PASSES))
-        return Speed(min(SECONDS_MAX, seconds / rows))
+        return min(SECONDS_MAX, seconds / rows)
 
     def _digests(self, peer: PeerID, test: SpeedTest, indices: Iterable[int]) -> tuple[Digest, ...]:
         """Return none if the test's outer state is gone, or if a gradient is not finite."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable
+from typing import Final
 
 import trio
 from torch import Tensor
@@ -31,9 +32,12 @@ from murmura.swarm.runtime.calls import Answer, Incoming
 from murmura.swarm.runtime.calls.endpoints import Endpoint
 from murmura.swarm.runtime.hosting.errors import NonFiniteError
 from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.manifest import CHUNK_BYTES, SMALL_CHUNK_BYTES
 from murmura.swarm.runtime.state.part import Part
 from murmura.swarm.runtime.state.rpcs import STATE
 from murmura.swarm.runtime.state.transfer import Snapshots
+
+_CHUNKS_MIN: Final = 64
 
 
 class StateSync:
@@ -173,7 +177,15 @@ class StateSync:
             asked_max=len(self._replica.fragments),
             folder=self._context.folder,
             state_lock=self._lock,
+            chunk_bytes=self._chunk_bytes,
         )
+
+    @property
+    def _chunk_bytes(self) -> int:
+        """A small state gets small chunks, of which more have only zeros. Witnesses must agree on it."""
+        if not self._replica.spec.spares:
+            return CHUNK_BYTES
+        return min(CHUNK_BYTES, max(SMALL_CHUNK_BYTES, self._replica.outer_bytes // _CHUNKS_MIN))
 
     async def _answer_state(self, incoming: Incoming) -> Answer:
         if self.replay:

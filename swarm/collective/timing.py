@@ -6,6 +6,7 @@ import math
 from dataclasses import replace
 from typing import Final
 
+from murmura.protocols.collective.forecast import Group, trainers_needed
 from murmura.protocols.collective.planner import STANDBY_GAIN
 from murmura.protocols.collective.recipe import (
     ROUNDS_MIN,
@@ -68,6 +69,11 @@ def link_seconds(run: RunSpec, nodes: int, upload_bytes_s: float, latency_s: flo
     return round_bytes(run, nodes) / upload_bytes_s + hops * latency_s
 
 
+def exchange_seconds(run: RunSpec, upload_bytes_s: float, latency_s: float = 0.05) -> float:
+    """Return `Joiner.exchange_s`: twice the time of a pair's average."""
+    return 2 * max(link_seconds(run, 2, upload_bytes_s, latency_s), codec_seconds(run, 2))
+
+
 def load(run: RunSpec, nodes: int) -> StepLoad:
     """Return what a local step asks of the nodes."""
     spec = run.settings(CollectiveSpec)
@@ -98,7 +104,7 @@ def _join_seconds(run: RunSpec, nodes: int, round_s: float, upload_bytes_s: floa
     else:
         mean_bytes = _BYTES_PER_PARAMETER[spec.codec][1] * trained_numbers(run)
     spare_bytes_s = nodes * (upload_bytes_s - round_bytes(run, nodes) / round_s)
-    return join_seconds(run, mean_bytes=mean_bytes, round_s=round_s, download_bytes_s=spare_bytes_s)
+    return join_seconds(run, nodes, mean_bytes=mean_bytes, round_s=round_s, download_bytes_s=spare_bytes_s)
 
 
 def scaling(run: RunSpec, nodes: int, machine: MemberSpeed) -> Scaling:
@@ -108,6 +114,9 @@ def scaling(run: RunSpec, nodes: int, machine: MemberSpeed) -> Scaling:
     active = min(nodes, run.settings(CollectiveSpec).group_max)
     alone = best_setup(budget, (cost,), 0.0)
     link_s = max(link_seconds(run, active, machine.upload_bytes_s), codec_seconds(run, active))
+    if budget.spares:
+        active = trainers_needed(budget, Group((cost,) * active, link_s))
+        link_s = max(link_seconds(run, active, machine.upload_bytes_s), codec_seconds(run, active))
     setup = best_setup(budget, (cost,) * active, link_s)
     if alone.useful_samples_per_s >= STANDBY_GAIN * setup.useful_samples_per_s:
         active = 1

@@ -6,7 +6,7 @@ from murmura.protocols.collective.adaptive.data_wait import DataWait
 from murmura.protocols.collective.adaptive.local_work import LocalWork
 from murmura.protocols.collective.events import StepWork, TrainStep
 from murmura.protocols.collective.plan import Plan, Share, member_name
-from murmura.protocols.collective.planner import first_plan
+from murmura.protocols.collective.planner import first_plan, is_open_ended
 from murmura.protocols.collective.recipe import Budget
 from murmura.protocols.collective.state import PeerState
 
@@ -29,6 +29,9 @@ class Assignment:
         self.work = LocalWork()
         self.data = DataWait(is_streamed=is_streamed)
         self.first_plan = first_plan(budget, first_step)
+        is_unaccompanied = state.options.founds_alone and state.spec.peers_to_start == 1
+        self.starts_alone = budget.spares and is_unaccompanied
+        """This peer takes the first round by itself, so that others are admitted before they train."""
         self.first_worker = state.own
         """A peer that has samples in the first round, however small the batch is."""
         self.unseated = b""
@@ -50,6 +53,10 @@ class Assignment:
     @property
     def is_last_round(self) -> bool:
         return self.plan.version >= self.budget.steps
+
+    @property
+    def is_open_ended(self) -> bool:
+        return is_open_ended(self.budget, self.plan)
 
     @property
     def is_over(self) -> bool:
@@ -100,7 +107,7 @@ class Assignment:
 
     def share_first_batch(self) -> None:
         state = self._state
-        peers = sorted((state.own, *state.contacts))
+        peers = sorted((state.own, *(() if self.starts_alone else state.contacts)))
         positions = range(self.plan.done, self.plan.cursor)[peers.index(state.own) :: len(peers)]
         count = len(positions)
         self.first_worker = peers[0]

@@ -34,7 +34,8 @@ class Following:
         )
         roster.seems_idle &= not resumes
         is_joining = resumes or not state.ready or assignment.is_outside or state.progress.is_behind
-        wants_work = not (roster.standby_until or state.is_leaving or assignment.lacks_data)
+        is_idle = roster.standby_until or roster.is_spare
+        wants_work = not (is_idle or state.is_leaving or assignment.lacks_data)
         if not (is_joining and wants_work):
             self.announce_at_s = math.inf
         elif resumes or polls or lineage_hash != self._announced or now_s >= self.announce_at_s:

@@ -25,6 +25,8 @@ class LocalWork:
         self._links_s: deque[float] = deque(maxlen=_RECENT_ROUNDS)
         self._best_link_s = SECONDS_MAX
         self._alone_s = deque([0.0], maxlen=_RECENT_ROUNDS)
+        self._expected_sample_s = 0.0
+        self._expected_link_s = 0.0
 
     @property
     def backlog(self) -> int:
@@ -41,6 +43,14 @@ class LocalWork:
     def release(self) -> None:
         """Give up the samples that are not trained yet."""
         self._assigned.clear()
+
+    def keep(self, count: int) -> None:
+        """Give up all but the next `count` samples."""
+        kept = []
+        for positions in self._assigned:
+            kept.append(positions[: max(0, count)])
+            count -= len(positions)
+        self._assigned = deque(filter(None, kept))
 
     def peek(self, count: int) -> tuple[int, ...]:
         """Return the positions of the next batch."""
@@ -64,6 +74,11 @@ class LocalWork:
     def rolled_back(self, *, in_transit: bool) -> None:
         """The local model has lost its work. An outer gradient in flight still counts."""
         self.samples = self.submitted = self.submitted if in_transit else 0
+
+    def expect(self, sample_s: float, link_s: float) -> None:
+        """Report these times, from tests before joining, until steps and rounds are measured."""
+        self._expected_sample_s = sample_s
+        self._expected_link_s = link_s
 
     def timed_step(self, samples: int, gradient_s: float, overhead_s: float) -> None:
         self._steps.append(
@@ -96,16 +111,24 @@ class LocalWork:
             statistics.median_low([step.overhead_s for step in self._steps] or [0.0]),
         )
 
+    @property
+    def _is_linked(self) -> bool:
+        """The first round includes connecting."""
+        return len(self._links_s) > 1
+
+    @property
+    def link_s(self) -> float:
+        return min(self._links_s) if self._is_linked else self._expected_link_s
+
     def submit(self, *, joining: bool) -> WorkReport:
         self.submitted = self.samples
         cost = self.cost
-        linked = len(self._links_s) > 1  # the first round includes connecting
         return WorkReport(
             samples=self.samples,
             backlog=self.backlog,
-            sample_s=cost.sample_s,
+            sample_s=cost.sample_s or self._expected_sample_s,
             overhead_s=cost.overhead_s,
-            link_s=min(self._links_s) if linked else 0.0,
-            best_link_s=self._best_link_s if linked else 0.0,
+            link_s=self.link_s,
+            best_link_s=self._best_link_s if self._is_linked else self._expected_link_s,
             joining=joining,
         )

@@ -7,6 +7,7 @@ A step of the run is one global batch, whoever trains it. In addition to the rul
   - Work that is lost with a peer is not credited, so later rounds make up for it.
   - A peer outside the plan fetches the state, says `Joining`, and enters the next round with an
     empty outer gradient. Nobody waits for its download: rounds grow longer until it has caught up.
+  - With `collective.spares`, it first needs a member's `admission`.
   - A peer on standby fetches nothing until its pause or the run ends, or the members stop
     training (`activity`). It then takes the run over.
   - A member that lacks its samples drops out of the plan (`data_wait`). It follows the run, and
@@ -24,6 +25,7 @@ from typing import Final
 
 from murmura.protocols.averaging.events import Gathering
 from murmura.protocols.collective import announcements, final_rounds
+from murmura.protocols.collective.adaptive.admission import Admission
 from murmura.protocols.collective.adaptive.assignment import Assignment
 from murmura.protocols.collective.adaptive.reserve import SampledMembership
 from murmura.protocols.collective.adaptive.roster import Roster
@@ -102,13 +104,16 @@ class AdaptivePlanning:
         self.assignment = assignment
         self.roster = roster
         self.membership = membership
-        self._timing = Timing(state, assignment, roster, membership)
+        self.admission = Admission(state, assignment, roster)
+        self._timing = Timing(state, assignment, roster, membership, self.admission)
         self._verifier = Verifier(assignment.name, assignment.budget, state.options.rng)
         self.seating = Seating(state, assignment, roster)
         self._reports: dict[bytes, WorkReport] = {}
         self._check: SpotCheck | None = None
         self._outcome: tuple[OuterRates, Plan] | None = None
         """The outer rates and next plan of the mean that has arrived."""
+        self._open_s = 0.0
+        """The time that this plan leaves for downloads."""
         self._begun_s = 0.0
         self._began_alone = False
         self._resume()
@@ -211,9 +216,9 @@ class AdaptivePlanning:
             self.roster.note_empty_reports(event, reports)
         if state.spec.spot_checks:
             self._check = self._verifier.choose(assignment.plan, reports)
-        alone_s = assignment.work.alone_s
+        self._open_s = self.admission.open_s if len(reports) == 1 else 0.0
         self._outcome = next_plan(
-            assignment.budget, assignment.plan, event.version, reports, alone_s=alone_s
+            assignment.budget, assignment.plan, event.version, reports, alone_s=assignment.work.alone_s, open_s=self._open_s
         )
         return ()
 
@@ -245,9 +250,12 @@ class AdaptivePlanning:
         fragment = self.assignment.fragment
         work = self.assignment.work
         ended = self.assignment.plan
+        was_open_ended = self.assignment.is_open_ended
         fragment.plan = plan
         fragment.trained = max(0, fragment.trained)
         work.averaged()
+        if was_open_ended and (share := plan.share_of(self.assignment.name)):
+            work.keep(share.backlog - work.samples)
         if self._began_alone:
             work.timed_alone(self._state.now_s - self._begun_s)
         if len(plan.shares) < len(fragment.group):
@@ -257,11 +265,13 @@ class AdaptivePlanning:
             self.membership.leave_seat()
         self.assignment.follow_plan()
         self.roster.averaged()
+        self.admission.averaged(is_open=bool(self._open_s))
 
     def _adopted(self, *, counted: bool) -> None:
         assignment = self.assignment
         fragment = assignment.fragment
         fragment.group = ()
+        self.admission.averaged(is_open=False)
         fragment.trained = max(0, fragment.trained)
         reached = max(fragment.version, assignment.first_plan.version - 1)
         self._state.step = min(assignment.budget.steps, reached)

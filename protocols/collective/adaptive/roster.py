@@ -34,6 +34,8 @@ class Roster:
         """The lineage hash of each joining peer, and when it was announced."""
         self.seems_idle = False
         """Members may have stopped waiting for us, because we lacked data."""
+        self.is_spare = False
+        """A member has declined our offer; see `admission`."""
         self.invited: frozenset[bytes] = frozenset()
         self.recalled: frozenset[bytes] = frozenset()
         """The peers for which `Seating` keeps a seat vacant, and those whose loans have failed."""
@@ -51,6 +53,8 @@ class Roster:
 
     def expected(self) -> frozenset[PeerID]:
         """Return the peers that the current round waits for."""
+        if self._assignment.starts_alone and not self._assignment.plan.shares:
+            return frozenset()
         lineage_hash = self._assignment.fragment.lineage_hash
         ready = {peer for peer, (its, _) in self.joining.items() if its == lineage_hash}
         ready |= {peer for peer, call in self.heard.items() if call.line == lineage_hash}

@@ -6,6 +6,7 @@ from typing import Final
 
 from murmura.protocols.averaging.events import Gathering
 from murmura.protocols.collective import attribution
+from murmura.protocols.collective.adaptive.admission import Admission
 from murmura.protocols.collective.adaptive.assignment import Assignment
 from murmura.protocols.collective.adaptive.reserve import SampledMembership
 from murmura.protocols.collective.adaptive.roster import SILENT_MAX_S, Roster
@@ -24,11 +25,13 @@ class Timing:
         assignment: Assignment,
         roster: Roster,
         membership: SampledMembership,
+        admission: Admission,
     ) -> None:
         self._state = state
         self._assignment = assignment
         self._roster = roster
         self._membership = membership
+        self._admission = admission
 
     def is_due(self) -> bool:
         """Tell whether to begin the round now. If not, this may set a timer or request a poll."""
@@ -46,12 +49,14 @@ class Timing:
         """A round that we cannot train ends at the step that it has reached, if that matters.
 
         It does in the last one, which is then planned again, and if nobody else trains the rest.
+        An open-ended round does so too.
         """
         assignment = self._assignment
         version = assignment.plan.version
         fragment = assignment.fragment
         ends_run = assignment.is_last_round and (assignment.is_outside or assignment.lacks_data)
-        if ends_run or (assignment.lacks_data and not self._roster.expected()):
+        is_stalled = assignment.lacks_data and not self._roster.expected()
+        if ends_run or is_stalled or assignment.is_open_ended:
             version = max(self._state.step, fragment.version + 1)
         return max(version, fragment.round_version + 1)
 
@@ -103,7 +108,7 @@ class Timing:
         if self._awaits_first_worker(share) and state.now_s < silent_at_s:
             state.waits_until_s = silent_at_s  # we cannot know how long the first step takes
             return False
-        if is_done or self._keeps_joiner_waiting:
+        if is_done or self._keeps_joiner_waiting or (assignment.fresh and self._admission.ends_round):
             return True
         # An early announcement cannot cut our work short, and the last round has no successor.
         needed = 1.0 if assignment.is_last_round else 0.5
@@ -143,8 +148,8 @@ class Timing:
         """A lone peer's round may be long, and ends early for a peer that has its state."""
         assignment = self._assignment
         is_open = len(assignment.plan.shares) == 1 and not assignment.is_last_round
-        has_waited = is_open and self._state.now_s >= assignment.planned_s + ALONE_S
-        return bool(has_waited and assignment.fresh and self._roster.expected())
+        has_waited = assignment.is_open_ended or self._state.now_s >= assignment.planned_s + ALONE_S
+        return bool(is_open and has_waited and assignment.fresh and self._roster.expected())
 
     def _is_entry_due(self) -> bool:
         """Enter the members' round, or take the run over if they are gone or silent."""

@@ -21,7 +21,7 @@ from murmura.protocols.earlier_names import formerly
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.methods.base import OuterMethod
-from murmura.swarm.collective.methods.diloco import Fragments
+from murmura.swarm.collective.methods.diloco import Fragments, Outer
 from murmura.swarm.collective.replica.history import MEMBERS, PLAN, History, split_names
 from murmura.swarm.collective.replica.inner import Base, InnerLoop
 from murmura.swarm.runtime.averaging.encoded import Vector
@@ -271,6 +271,10 @@ class Replica:
         """Return version and tensors of a fragment's outer state, as members fetch it."""
         history = self.histories[fragment]
         tensors = self.outer.state(fragment, copy=copy)
+        members = len(history.plan.shares) if history.plan else 0
+        if type(self.outer) is Outer and not self.spec.uses_momentum(members):
+            # Chunks of zeros are not downloaded.
+            tensors["momentum"] = torch.zeros(1).expand_as(tensors["momentum"])
         tensors |= history.tensors(with_plan=bool(self.spec.recipe))
         for name, raw in self.inner.shared().items():
             tensors[name] = torch.tensor(list(raw), dtype=torch.uint8)

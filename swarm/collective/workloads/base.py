@@ -113,5 +113,9 @@ class Workload(ABC):
     def annotate(self, progress: Progress) -> Progress:
         return progress
 
+    def role_of(self, peer: PeerID) -> str:
+        """Return what another member does, for the status."""
+        return "trains"
+
     def detail(self) -> WorkloadStatus:
         return {}

@@ -25,7 +25,7 @@ from murmura.protocols.collective.events import (
     TrainStep,
 )
 from murmura.protocols.collective.length import length_advice
-from murmura.protocols.collective.plan import Plan
+from murmura.protocols.collective.plan import Plan, member_name
 from murmura.protocols.collective.planner import accepted_samples
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.collective.speed_tests import SpeedTest
@@ -34,14 +34,17 @@ from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
 from murmura.protocols.status.collective import WorkloadStatus
+from murmura.swarm.collective.host_work import state_bytes
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.rounds import Mean
+from murmura.swarm.collective.timing import exchange_seconds, round_bytes
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.collective.workloads.prefetch import Prefetch
 from murmura.swarm.collective.workloads.throughput import Throughput
 from murmura.swarm.inputs.data.shards.feed import NEXT_SHARDS
 from murmura.swarm.mode import NotReadyError, Progress, RunContext
 from murmura.swarm.runtime.averaging.all_reduce import Averager
+from murmura.swarm.runtime.planning.estimates import ASSUMED_UPLOAD_BYTES_S
 from murmura.swarm.training.learner.model import TrainedBatch
 from murmura.swarm.training.learner.sample import SECONDS_MAX as SAMPLE_SECONDS_MAX
 
@@ -73,6 +76,7 @@ class PlannedWorkload(Workload):
         self._averager = averager
         self._assignment = core.planning.assignment
         self._roster = core.planning.roster
+        self._admission = core.planning.admission
         self._prefetch = Prefetch(context.source, core, run) if run.data.is_streamed else None
         self._throughput = Throughput(self._budget.batch, self._run.training.evaluate_every)
         self._plan = self._assignment.plan
@@ -88,6 +92,7 @@ class PlannedWorkload(Workload):
             steps_per_second=recent / self._budget.batch if recent else None,
             speedup=self._overall_speedup if self.core.finished else self._recent_speedup,
             warnings=(*progress.warnings, *self._advice),
+            only_follows=progress.only_follows or self._is_bystander,
         )
         if self._assignment.lacks_data:
             return replace(progress, samples_per_second=None, waiting_for=NEXT_SHARDS)
@@ -108,6 +113,16 @@ class PlannedWorkload(Workload):
                 resting=True,
                 waiting_for="a seat in the group (on standby: the run has more peers than `group_max`)",
             )
+        if self._roster.is_spare:
+            return replace(
+                progress,
+                in_run=True,
+                role="standby",
+                step=min(self.core.state.progress.step, self._budget.steps - 1),
+                samples_per_second=None,
+                resting=True,
+                waiting_for="the final model (a spare: the run would not end sooner with this machine)",
+            )
         if until := self._roster.standby_until:
             what = "the final model" if until >= self._budget.steps else f"step {until:,}"
             return replace(
@@ -121,6 +136,19 @@ class PlannedWorkload(Workload):
         if self._assignment.is_outside and not progress.waiting_for:
             return replace(progress, resting=True, waiting_for="the next round, to start training")
         return progress
+
+    @property
+    def _is_bystander(self) -> bool:
+        roster = self._roster
+        return roster.is_spare or roster.in_reserve or self._assignment.is_outside
+
+    def role_of(self, peer: PeerID) -> str:
+        plan = self._assignment.plan
+        name = member_name(peer)
+        if not plan.shares or plan.share_of(name):
+            return "trains"
+        is_spare = peer in self._admission.spares or any(it.name == name for it in plan.standby)
+        return "joining" if peer in self._roster.joining and not is_spare else "spare"
 
     @property
     def _is_stranded(self) -> bool:
@@ -158,7 +186,20 @@ class PlannedWorkload(Workload):
             "local_steps": -(-share.target // share.batch) if share else None,
             "round_seconds": round(plan.round_s, 3) if share else None,
             "standby_until_step": self._roster.standby_until or None,
+            "another_machine_saves": self._another_saves(),
         }
+
+    def _another_saves(self) -> float | None:
+        """A lone member has measured no link, and assumes a home's."""
+        if (group := self._admission.group) is None:
+            return None
+        members = len(group.costs)
+        upload_bytes_s = ASSUMED_UPLOAD_BYTES_S
+        if group.link_s:
+            upload_bytes_s = round_bytes(self._run, members) / group.link_s
+        download_s = state_bytes(self._run, members) / upload_bytes_s
+        exchange_s = exchange_seconds(self._run, upload_bytes_s, latency_s=0.0)
+        return round(self._admission.another_saves(group, download_s, exchange_s), 2)
 
     @property
     def _is_shared(self) -> bool:

@@ -78,6 +78,12 @@ class Manifest:
     def to_bytes(self) -> bytes:
         return bytes(msgpack.packb(encode(self)))
 
+    def chunks_of_zeros(self) -> list[int]:
+        """Return the whole chunks that have only zeros, and so need no download."""
+        digest = hashlib.sha256(bytes(self.chunk_bytes)).digest()
+        whole = self.chunks[: self.byte_count // self.chunk_bytes]
+        return [index for index, found in enumerate(whole) if found == digest]
+
     def chunk_range(self, index: int) -> range:
         """Return which of the snapshot's bytes chunk `index` holds."""
         start = index * self.chunk_bytes

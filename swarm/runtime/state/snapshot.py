@@ -162,6 +162,14 @@ class Restore:
             spool.release(self._packed.data[stored.start : stored.stop])
         return self._data[span.start : span.stop]
 
+    def fill_zeros(self) -> list[int]:
+        """Write the chunks that have only zeros, and return them."""
+        indices = self.manifest.chunks_of_zeros()
+        zeros = bytes(self.manifest.chunk_bytes)
+        for index in indices:
+            self.chunk(index)[:] = zeros
+        return indices
+
     def finish_untrusted(self) -> dict[str, Tensor]:
         """Return views of the received tensors. Raises RemoteProtocolError for non-finite values.
 

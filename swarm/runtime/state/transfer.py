@@ -26,6 +26,7 @@ from murmura.swarm.runtime.state.chunks import (
     as_bytes_tensor,
 )
 from murmura.swarm.runtime.state.fetch import FetchPlan
+from murmura.swarm.runtime.state.manifest import CHUNK_BYTES
 from murmura.swarm.runtime.state.part import Part
 from murmura.swarm.runtime.state.rpcs import STATE
 from murmura.swarm.runtime.state.snapshot import Packed, Restore, Snapshot
@@ -72,7 +73,9 @@ class Snapshots:
         asked_max: int = 1,
         folder: Path | None = None,
         state_lock: trio.Lock | None = None,
+        chunk_bytes: int = CHUNK_BYTES,
     ) -> None:
+        self._chunk_bytes = chunk_bytes
         self._folder = folder
         self._state_lock = state_lock
         self._find_part = find
@@ -96,7 +99,7 @@ class Snapshots:
                     self._make_room()
                 version, packed = await self._copy(part)
                 snapshot = await run_sized(
-                    self._codec, len(packed.data), packed.hashed, name, version
+                    self._codec, len(packed.data), packed.hashed, name, version, self._chunk_bytes
                 )
             self.keep(snapshot, offered=offered)
             return snapshot
@@ -217,7 +220,10 @@ class Fetch:
             )
         except RemoteProtocolError as error:
             raise FetchError(f"the donors' state does not fit this part: {error}") from error
-        await self._chunks.run(FetchPlan(manifest, donors), restore, manifest)
+        plan = FetchPlan(manifest, donors)
+        for index in await run_sized(self._codec, self._byte_count, restore.fill_zeros):
+            plan.have(index)
+        await self._chunks.run(plan, restore, manifest)
         try:
             tensors = await run_sized(self._codec, self._byte_count, restore.finish_untrusted)
         except RemoteProtocolError as error:

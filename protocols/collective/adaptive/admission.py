@@ -1,0 +1,167 @@
+"""A member's answer to a peer that wants to download the state and train, with `collective.spares`.
+
+The peer measures only what the answer depends on. If the run would not end sooner, it is a spare: it
+fetches nothing and asks again later. A lone member first begins a round that outlasts the download,
+so that the state is still current when it arrives.
+
+Offers are untrusted. A false one gains a seat at most, and the planner then judges the real work.
+"""
+
+from __future__ import annotations
+
+import statistics
+from dataclasses import dataclass, replace
+from typing import Annotated, Final, Literal, TypeAlias
+
+from murmura.protocols.collective.adaptive.assignment import Assignment
+from murmura.protocols.collective.adaptive.roster import JOINING_S, Roster
+from murmura.protocols.collective.forecast import Group, Joiner, grown, joining_saves, seconds_left
+from murmura.protocols.collective.plan import SECONDS_MAX, Seconds, member_name
+from murmura.protocols.collective.recipe import Cost
+from murmura.protocols.collective.state import PeerState
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import Range
+
+_TRIAL_EXCHANGES: Final = 3
+_CHEAP_SHARE: Final = 0.02
+_CHEAP_S: Final = 2.0
+"""If a download and a trial take less than either of these, trying is better than forecasting."""
+_OPEN_FACTOR: Final = 2.0
+"""A lone member's round lasts this many times the expected downloads."""
+
+Verdict: TypeAlias = Literal["join", "spare", "wait", "time-link", "time-step"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Offer:
+    """Times are 0 until they have been measured; see `forecast.Joiner`."""
+
+    insists: bool = False
+    """It has taken part before, or cannot time a step, and so is not judged by its speed."""
+    download_s: Seconds = 0.0
+    exchange_s: Seconds = 0.0
+    sample_s: Seconds = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class Decision:
+    verdict: Verdict
+    seconds_left: Seconds = 0.0
+    """Of the run, without that peer."""
+    link_s: Seconds = 0.0
+    """The expected time of an average with it; 0 if that does not matter."""
+    saves: Annotated[float, Range(0.0, 1.0)] = 0.0
+
+
+class Admission:
+    def __init__(self, state: PeerState, assignment: Assignment, roster: Roster) -> None:
+        self._state = state
+        self._assignment = assignment
+        self._roster = roster
+        self._admitted: dict[PeerID, tuple[Joiner, float]] = {}
+        """The peers that are downloading, and since when."""
+        self.spares: set[PeerID] = set()
+        self._is_open = False
+        """The current round was planned for a download."""
+
+    def answer(self, now_s: float, peer: PeerID, offer: Offer) -> Decision:
+        self.spares.discard(peer)
+        if peer not in self._state.contacts and not self._roster.is_crowded:
+            return Decision("wait")
+        decision = self._decide(now_s, peer, offer)
+        if decision.verdict == "spare":
+            self._admitted.pop(peer, None)
+            self.spares.add(peer)
+        return decision
+
+    def _decide(self, now_s: float, peer: PeerID, offer: Offer) -> Decision:
+        assignment = self._assignment
+        plan = assignment.plan
+        if not plan.shares and assignment.starts_alone:
+            return Decision("wait")
+        group = self.group
+        is_member = plan.share_of(member_name(peer)) is not None
+        if group is None or is_member or (offer.insists and len(plan.shares) > 1):
+            return Decision("join")
+        if not offer.download_s:
+            return Decision("time-link")
+        left_s = min(SECONDS_MAX, seconds_left(assignment.budget, self._samples_left, group))
+        trial_s = offer.download_s + _TRIAL_EXCHANGES * offer.exchange_s
+        is_cheap = trial_s <= max(_CHEAP_S, _CHEAP_SHARE * left_s)
+        if not is_cheap and (assignment.is_last_round or offer.download_s >= left_s):
+            return Decision("spare", left_s)
+        is_judged = not (is_cheap or offer.insists or peer in self._downloading)
+        if is_judged and not offer.sample_s:
+            return Decision("time-step", left_s)
+
+        joiner = Joiner(self._cost_at(offer.sample_s, group), offer.download_s, offer.exchange_s)
+        earlier = [each for other, each in self._downloading.items() if other != peer]
+        saves = joining_saves(assignment.budget, self._samples_left, group, joiner, earlier)
+        if is_judged and not saves:
+            return Decision("spare", left_s)
+        usual = self._cost_at(0.0, group)  # an unproven speed must not make spares of later peers
+        cost = max(joiner.cost, usual, key=lambda each: each.sample_s)
+        self._admitted[peer] = replace(joiner, cost=cost), now_s
+        if self.ends_round:
+            return Decision("wait", left_s)
+        return Decision("join", left_s, 0.0 if is_cheap else grown(group, [joiner]).link_s, saves)
+
+    @property
+    def group(self) -> Group | None:
+        """The members with their measured speeds; None if this peer cannot speak for them."""
+        assignment = self._assignment
+        work = assignment.work
+        is_training = self._state.ready and assignment.share and not assignment.only_follows
+        is_training = is_training and not (assignment.is_over or self._state.divergence.halted)
+        speeds = [share.sample_s for share in assignment.plan.shares if share.sample_s]
+        if not (is_training and speeds and work.cost.sample_s) or self._roster.is_crowded:
+            return None
+        costs = tuple(work.cost.scaled_to(sample_s) for sample_s in speeds)
+        return Group(costs, work.link_s if len(costs) > 1 else 0.0)
+
+    def another_saves(self, group: Group, download_s: float, exchange_s: float) -> float:
+        """Return the share of the remaining time that a typical further member would save."""
+        joiner = Joiner(self._cost_at(0.0, group), download_s, exchange_s)
+        earlier = list(self._downloading.values())
+        return joining_saves(self._assignment.budget, self._samples_left, group, joiner, earlier)
+
+    def _cost_at(self, sample_s: float, group: Group) -> Cost:
+        usual_s = statistics.median_high(cost.sample_s for cost in group.costs)
+        return self._assignment.work.cost.scaled_to(sample_s or usual_s)
+
+    @property
+    def _samples_left(self) -> int:
+        assignment = self._assignment
+        reached = max(assignment.plan.done, self._state.step * assignment.budget.batch)
+        return max(1, assignment.budget.samples - reached)
+
+    @property
+    def _downloading(self) -> dict[PeerID, Joiner]:
+        """A peer renews its admission by saying `Joining`."""
+        found = {}
+        for peer, (joiner, since_s) in self._admitted.items():
+            _, said_s = self._roster.joining.get(peer, (b"", since_s))
+            if self._state.now_s < max(since_s, said_s) + JOINING_S:
+                found[peer] = joiner
+        return found
+
+    # --- a lone member's rounds ---
+
+    @property
+    def open_s(self) -> float:
+        """How long its next round should last for the downloads; 0 if there are none."""
+        return _OPEN_FACTOR * sum(joiner.download_s for joiner in self._downloading.values())
+
+    @property
+    def ends_round(self) -> bool:
+        """Whether its current round is too short for them."""
+        assignment = self._assignment
+        is_closed = len(assignment.plan.shares) == 1 and not self._is_open
+        return is_closed and not assignment.is_last_round and self.open_s > assignment.plan.round_s
+
+    def averaged(self, *, is_open: bool) -> None:
+        """Note a new plan, and forget the peers that have entered or gone."""
+        self._is_open = is_open
+        waiting = self._downloading.keys() - set(self._assignment.fragment.group)
+        self._admitted = {peer: self._admitted[peer] for peer in self._admitted if peer in waiting}
+        self.spares.intersection_update(self._state.contacts)

@@ -1,0 +1,84 @@
+"""How many machines should train a collective run, and what a further one would save.
+
+The planner, the admission of a joining peer, the status and `murmura plan` all decide by it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from murmura.protocols.collective.recipe import Budget, Cost, best_setup
+from murmura.protocols.roles import Arrangement, best_arrangement, saved_share
+
+_SIZES: Final = (1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48)
+"""Group sizes between these differ too little to be worth a forecast in every round."""
+_REPLAY_FACTOR: Final = 1.5
+"""A group does not pause its rounds for a download, so their means add to it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Group:
+    """Machines that train together."""
+
+    costs: tuple[Cost, ...]
+    link_s: float = 0.0
+    """The time of one average."""
+
+    def seconds(self, budget: Budget, samples: float) -> float:
+        """Return the time to learn as much as one machine does from these samples."""
+        link_s = self.link_s if len(self.costs) > 1 else 0.0
+        return samples / best_setup(budget, self.costs, link_s).useful_samples_per_s
+
+
+@dataclass(frozen=True, slots=True)
+class Joiner:
+    cost: Cost
+    download_s: float
+    """For one state, if nobody else is downloading."""
+    exchange_s: float
+    """For one average in a very large group. A pair needs half of it."""
+
+
+def trainers_needed(budget: Budget, group: Group) -> int:
+    """Return how many of the first machines should train: at least `budget.trainers_min`."""
+    count = len(group.costs)
+    sizes = {count, *(max(size, budget.trainers_min) for size in _SIZES)}
+    options = (
+        Arrangement(None, size, Group(group.costs[:size], group.link_s).seconds(budget, 1))
+        for size in sorted(sizes)
+        if size <= count
+    )
+    return best_arrangement(options).trainers
+
+
+def grown(group: Group, joiners: Sequence[Joiner]) -> Group:
+    """Return the group with these machines. Its slowest link sets the time of an average."""
+    costs = (*group.costs, *(joiner.cost for joiner in joiners))
+    exchange_s = max((joiner.exchange_s for joiner in joiners), default=0.0)
+    return Group(costs, max(group.link_s, exchange_s * (1 - 1 / len(costs))))
+
+
+def seconds_left(
+    budget: Budget, samples: float, group: Group, joiners: Sequence[Joiner] = ()
+) -> float:
+    """Return the time of the remaining samples, if these machines begin their downloads now."""
+    present_s = group.seconds(budget, samples)
+    if not joiners:
+        return present_s + group.link_s
+    later = grown(group, joiners)
+    download_s = sum(joiner.download_s for joiner in joiners)
+    ready_s = download_s * (_REPLAY_FACTOR if len(group.costs) > 1 else 1.0) + later.link_s
+    if ready_s >= present_s:
+        return present_s + group.link_s
+    # No training overlaps the last average.
+    return ready_s + later.seconds(budget, samples * (1 - ready_s / present_s)) + later.link_s
+
+
+def joining_saves(
+    budget: Budget, samples: float, group: Group, joiner: Joiner, earlier: Sequence[Joiner] = ()
+) -> float:
+    """Return the share of the remaining time that a machine saves after `earlier` ones; 0 on a tie."""
+    without_s = seconds_left(budget, samples, group, earlier)
+    return saved_share(without_s, seconds_left(budget, samples, group, (*earlier, joiner)))
