@@ -1,8 +1,9 @@
 """When a node may leave a finished run. No clock and no I/O.
 
 Members pass two barriers. A node collects its result once no connected member is working, because
-their work may be part of it. It leaves once none is collecting, because they may need its stage or
-its experts. Each barrier has a time limit, so a false report can only delay a node that long.
+their work may be part of it. It leaves once none is collecting, because they may need its model, its
+stage or its experts. A member without such work, such as a spare, only collects. Each barrier has a
+time limit, so a false report can only delay a node that long. Downloads renew the second one.
 """
 
 from __future__ import annotations
@@ -18,6 +19,9 @@ from murmura.protocols.untrusted import decoder_of
 SERVICE: Final = "completion"
 REQUEST: Final = {"final": True}
 """Asks for `CompletionReport.final` too, which releases before 0.9 would reject."""
+_SERVING_BYTES_S: Final = 4096.0
+"""A node that uploads more than this is serving a download. Polls take far less."""
+_RENEWALS_MAX: Final = 36
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,9 +33,9 @@ class CompletionReport:
     finished: bool = False
     """Its own training is over."""
     working: bool = False
-    """It is training, or exchanging the final model."""
+    """It has work that may change the result, or is exchanging the final model."""
     collecting: bool = False
-    """It is going to export or leave, and needs the members until it has its result."""
+    """It needs the members until it has its result."""
     final: Annotated[str, Size(0, 64)] = ""
     """The hash of its final model, if it knows one."""
 
@@ -52,6 +56,8 @@ class Barriers:
         self._trains = trains
         self._finished_s: float | None = None
         self._collected_s: float | None = None
+        self._sent_bytes = 0
+        self._renewals = 0
         self.awaited: frozenset[PeerID] = frozenset()
         """The members that have not reached the current barrier."""
 
@@ -66,12 +72,27 @@ class Barriers:
         return not (self.awaited or own.working) or now_s >= self._finished_s + self._wait_s
 
     def may_leave(
-        self, now_s: float, own: CompletionReport, members: Mapping[PeerID, CompletionReport]
+        self,
+        now_s: float,
+        own: CompletionReport,
+        members: Mapping[PeerID, CompletionReport],
+        sent_bytes: int = 0,
     ) -> bool:
-        """Call it once the result is collected. Working members get no second time limit."""
+        """Call it once the result is collected. Working members get no second time limit.
+
+        Args:
+          sent_bytes: all that this node has uploaded.
+        """
         assert self._finished_s is not None
         if self._collected_s is None:
             self._collected_s = now_s
+            self._sent_bytes = sent_bytes
+        is_serving = sent_bytes - self._sent_bytes > _SERVING_BYTES_S * self._wait_s > 0
+        is_due = now_s >= self._collected_s + self._wait_s
+        if is_due and is_serving and self._renewals < _RENEWALS_MAX:
+            self._renewals += 1
+            self._collected_s = now_s
+            self._sent_bytes = sent_bytes
         working = _working(own, members)
         collecting = {peer for peer, report in members.items() if report.collecting} - working
         self.awaited = working | collecting

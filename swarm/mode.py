@@ -216,6 +216,8 @@ class RunContext:
     """Reports that the mode has stopped for lack of GPU memory. The node restarts once there is more."""
     is_founder: bool = False
     """The other members were invited by, or told to join, this node. A restart does not change it."""
+    owner_node: Callable[[], PeerID | None] = lambda: None
+    """Returns the member that has proved that it has the run's owner key."""
 
     @property
     def me(self) -> PeerID:

@@ -50,7 +50,7 @@ JOBS: Final = {
     "weights-long": Job(_WEIGHTS, 240, 0.75, 135e6, 830e3),
     # An 8B model at rank 16.
     "pipeline": Job(f"{_ADAPTERS} --stages 3", 48, 0.6, 42e6, 565e3, hosts=3, batch=8, context=64),
-    "moe": Job("--size 2M --mode moe", 240, 0.31, 1, 1),
+    "moe": Job("--size 2M --mode moe --moe 4", 240, 0.31, 1, 1),
 }
 FRIENDS: Final = {
     "equal": Friends(0.0),

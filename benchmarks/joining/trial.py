@@ -59,7 +59,7 @@ async def _scenario(folder: Path, job: Job, friends: Friends | None, world: Worl
 
     def is_saved() -> bool:
         for name, node in world.nodes.items():
-            if not samples[name]:
+            if samples[name] <= job.batch:  # a first batch may precede the download
                 received[name] = world.internet.access[name].received_bytes
             samples[name] = max(samples[name], node.progress.samples_trained or 0)
         return _has_model("tuned")

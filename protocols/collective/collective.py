@@ -69,7 +69,6 @@ from murmura.protocols.collective.messages import (
     Overtaken,
     PeerStatus,
     RoundBegins,
-    Stance,
 )
 from murmura.protocols.collective.policies import Membership, Planning
 from murmura.protocols.collective.progress import CHECK_S, RESUME_POLL_S
@@ -191,8 +190,8 @@ class Collective(Generic[PlanningT_co]):
                 return self._mean_arrived(event)
             case RoundMissed():
                 self._round_missed(event)
-            case StatusAnswered(_, peer, status, stance):
-                return self._status_answered(peer, status, stance)
+            case StatusAnswered():
+                return self._status_answered(event)
             case LeadClaimed(now_s, peer):
                 state.progress.claimed(now_s, peer)
             case BitsDiffer(now_s, index, donors):
@@ -249,12 +248,12 @@ class Collective(Generic[PlanningT_co]):
                 self._jobs.must_roll_back |= event.ours
             state.miss_round(fragment)
 
-    def _status_answered(
-        self, peer: PeerID, status: PeerStatus, stance: Stance
-    ) -> Sequence[CollectiveEffect]:
+    def _status_answered(self, event: StatusAnswered) -> Sequence[CollectiveEffect]:
+        peer = event.peer
+        status = event.status
         if status.fragments and len(status.fragments) != len(self.state.fragments):
             return [Blame(peer, f"reports that the model has {len(status.fragments)} fragments")]
-        self.state.progress.answered(peer, status, stance)
+        self.state.progress.answered(peer, status, event.stance, event.finished_first)
         return ()
 
     # --- after each event ---

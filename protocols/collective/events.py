@@ -115,6 +115,8 @@ class StatusAnswered:
     status: PeerStatus
     stance: Stance = "open"
     """Toward our state, if that is clearly further than its own."""
+    finished_first: bool | None = None
+    """Known only if it has another final model than we have."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from murmura.protocols.collective.recipe import Budget, Cost, best_setup
+from murmura.protocols.collective.recipe import Budget, Cost, Setup, best_setup
 from murmura.protocols.roles import Arrangement, best_arrangement, saved_share
 
 _SIZES: Final = (1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48)
@@ -26,10 +26,12 @@ class Group:
     link_s: float = 0.0
     """The time of one average."""
 
+    def setup(self, budget: Budget) -> Setup:
+        return best_setup(budget, self.costs, self.link_s if len(self.costs) > 1 else 0.0)
+
     def seconds(self, budget: Budget, samples: float) -> float:
-        """Return the time to learn as much as one machine does from these samples."""
-        link_s = self.link_s if len(self.costs) > 1 else 0.0
-        return samples / best_setup(budget, self.costs, link_s).useful_samples_per_s
+        setup = self.setup(budget)
+        return samples * setup.round_s / sum(setup.targets)
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,14 +44,14 @@ class Joiner:
 
 
 def trainers_needed(budget: Budget, group: Group) -> int:
-    """Return how many of the first machines should train: at least `budget.trainers_min`."""
+    """Return how many of the first machines should train: at least `budget.trainers_min`.
+
+    It goes by the time to a given loss, so a group does not gain time at the model's expense.
+    """
     count = len(group.costs)
     sizes = {count, *(max(size, budget.trainers_min) for size in _SIZES)}
-    options = (
-        Arrangement(None, size, Group(group.costs[:size], group.link_s).seconds(budget, 1))
-        for size in sorted(sizes)
-        if size <= count
-    )
+    setups = {n: Group(group.costs[:n], group.link_s).setup(budget) for n in sizes if n <= count}
+    options = (Arrangement(None, n, 1 / setup.useful_samples_per_s) for n, setup in setups.items())
     return best_arrangement(options).trainers
 
 
@@ -79,6 +81,14 @@ def seconds_left(
 def joining_saves(
     budget: Budget, samples: float, group: Group, joiner: Joiner, earlier: Sequence[Joiner] = ()
 ) -> float:
-    """Return the share of the remaining time that a machine saves after `earlier` ones; 0 on a tie."""
+    """Return the share of the remaining time that a machine saves after `earlier` ones.
+
+    That is 0 on a tie, and if the planner would not keep it.
+    """
+    later = grown(group, (*earlier, joiner))
+    fastest = tuple(sorted(later.costs, key=lambda cost: cost.sample_s))
+    needed = trainers_needed(budget, Group(fastest, later.link_s))
+    if sum(cost.sample_s <= joiner.cost.sample_s for cost in fastest) > needed:
+        return 0.0
     without_s = seconds_left(budget, samples, group, earlier)
     return saved_share(without_s, seconds_left(budget, samples, group, (*earlier, joiner)))

@@ -5,6 +5,7 @@
 | `AncestryWanted` | `Ancestry` of the first fragment |
 | `Further` | `StanceTaken` |
 | `Checksum` | the receiver's `Checksum` of the same state, or nothing |
+| `Finished` | the receiver's `Finished`, or nothing |
 """
 
 from __future__ import annotations
@@ -12,11 +13,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, Literal, TypeAlias
+from typing import Annotated, Final, Literal, TypeAlias
 
 from murmura.protocols.collective.messages import FragmentIndex, LineageHash, Stance
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import Natural
+from murmura.protocols.schema import Natural, Range
 
 _COMPARED_EVERY: Final = 16
 
@@ -48,7 +49,15 @@ class Checksum:
     kind: Literal["checksum"] = "checksum"
 
 
-Request: TypeAlias = AncestryWanted | Further | Checksum
+@dataclass(frozen=True, slots=True)
+class Finished:
+    """When a peer had its final model. Of two such models, the earlier may have been saved."""
+
+    unix_s: Annotated[float, Range(0.0)]
+    kind: Literal["finished"] = "finished"
+
+
+Request: TypeAlias = AncestryWanted | Further | Checksum | Finished
 
 
 def is_compared(lineage_hash: bytes) -> bool:

@@ -329,7 +329,9 @@ def _best_group(
             best = whole
     if budget.spares:
         best = option(_needed(budget, best[0], everybody, best[2]))
-    pause = int(_RETRY_ROUNDS * max(link_s, slowest_s) * best[1].useful_samples_per_s / budget.batch)
+    pause = int(
+        _RETRY_ROUNDS * max(link_s, slowest_s) * best[1].useful_samples_per_s / budget.batch
+    )
     return *best, max(1, budget.steps // ROUNDS_MIN, pause)
 
 

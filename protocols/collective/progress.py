@@ -113,6 +113,7 @@ class PeerProgress:
         """Whether our own state is a candidate."""
         self._asked: set[PeerID] = set()
         self._answers: dict[PeerID, PeerStatus] = {}
+        self._finished_first: dict[PeerID, bool] = {}
         self.alongside: set[PeerID] = set()
         """Members whose answers to this poll were left out, because they train in step with us."""
         self._voters: set[PeerID] = set()
@@ -182,11 +183,19 @@ class PeerProgress:
 
     # --- responses ---
 
-    def answered(self, peer: PeerID, status: PeerStatus, stance: Stance = "open") -> None:
+    def answered(
+        self,
+        peer: PeerID,
+        status: PeerStatus,
+        stance: Stance = "open",
+        finished_first: bool | None = None,
+    ) -> None:
         """Record a member's status."""
         if self._state == "asking" and peer in self._asked:
             self._asked.discard(peer)
             self._answers[peer] = status
+            if finished_first is not None:
+                self._finished_first[peer] = finished_first
             if self.rivals:
                 self.rivals.answered(peer, stance)
 
@@ -321,6 +330,7 @@ class PeerProgress:
         self._state = "asking"
         self.since_s = min(self.since_s, now_s)
         self._answers.clear()
+        self._finished_first.clear()
         self._has_loading = False
         self._overtaken.clear()
         self.alongside.clear()
@@ -370,7 +380,14 @@ class PeerProgress:
         self, now_s: float, index: int, own: FragmentStatus, found: Mapping[PeerID, FragmentStatus]
     ) -> Verdict | None:
         votes = {peer: status for peer, status in found.items() if peer in self._voters}
-        verdict = judge(self._own, own, votes, counts=self._counts, alongside=len(self.alongside))
+        verdict = judge(
+            self._own,
+            own,
+            votes,
+            counts=self._counts,
+            alongside=len(self.alongside),
+            finished_first=self._finished_first,
+        )
         if self.rivals and self._counts:
             verdict = self.rivals.overrule(now_s, verdict, own, found)
         donors = [peer for peer in self.repairs.get(index, ()) if peer in found]

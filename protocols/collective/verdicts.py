@@ -11,6 +11,7 @@ import statistics
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
+from types import MappingProxyType
 
 from murmura.protocols.collective.events import Contest
 from murmura.protocols.collective.messages import FragmentStatus, PeerStatus
@@ -33,6 +34,7 @@ def judge(
     *,
     counts: bool,
     alongside: int = 0,
+    finished_first: Mapping[PeerID, bool] = MappingProxyType({}),
 ) -> Verdict | None:
     """Choose the outer state to adopt for one fragment, or return None to keep ours.
 
@@ -40,6 +42,7 @@ def judge(
       found: each member's status.
       counts: whether our own state has a vote. That of a peer that has just joined does not.
       alongside: further members that are within a round of us, and so vote for our state.
+      finished_first: whether each member with another final model had it before we had ours.
     """
     lineage_hash = mine.lines[0]
     same = [peer for peer, status in found.items() if status.lines[0] == lineage_hash]
@@ -55,6 +58,8 @@ def judge(
         return verdict if len(verdict.donors) > votes else None
     if len(verdict.donors) != votes:
         return verdict if len(verdict.donors) > votes else None
+    if votes == 1 and verdict.donors[0] in finished_first:
+        return verdict if finished_first[verdict.donors[0]] else None
     # On a tie the later version wins, so a returning peer does not undo the other's progress.
     version = others[verdict.donors[0]].version
     if version != mine.version:

@@ -122,6 +122,7 @@ class Gossip:
       has_begun: tells whether others have trained, so that we must not start without them.
       batch: the samples in one of the steps that a team divides.
       confirmed: the restored model is final, and another member held it too.
+      owner: returns the node of the run's owner, whose count of the work a team member follows.
     """
 
     def __init__(
@@ -144,6 +145,7 @@ class Gossip:
         has_begun: Callable[[], bool] = lambda: False,
         batch: int = 1,
         confirmed: bool = False,
+        owner: Callable[[], PeerID | None] = lambda: None,
     ) -> None:
         self._own = own
         self._spec = spec
@@ -201,6 +203,7 @@ class Gossip:
                 parameters=sum(layout.part_elements),
                 trained=trained,
                 confirmed=confirmed,
+                owner=owner,
             )
 
     # --- for the shell and for people ---

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import statistics
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Final
 
@@ -28,8 +28,11 @@ class Member:
 class Roster:
     """Covers all members of a run of up to 65, and a random 64 of a larger one."""
 
-    def __init__(self, own: PeerID, *, seed: int) -> None:
+    def __init__(
+        self, own: PeerID, *, seed: int, owner: Callable[[], PeerID | None] = lambda: None
+    ) -> None:
         self.own = own
+        self.owner = owner
         self._topology = Topology("full", degree=0, seed=seed)
         self._contacts: frozenset[PeerID] = frozenset()
         self.peers: tuple[PeerID, ...] = ()

@@ -1,7 +1,8 @@
 """Counts the team's work from our own samples and the members' unverified claims.
 
 - A member's work counts only while its models pass our tests.
-- No member counts for more than `FASTER_MAX` times the work of all others together.
+- No member counts for more than `FASTER_MAX` times the work of all others together, except the
+  run's owner, who could shorten the run anyway.
 - Our own work always counts, so no claim can stall the run.
 """
 
@@ -75,6 +76,8 @@ class Tally:
         """Count what is credible of a member's new samples, and of its lead over our count."""
         account = self._account(peer)
         limit = self._claim_max
+        if peer == self._roster.owner():
+            account.allowance = limit
         is_unseen = is_neighbour and account.unseen > max(limit, _UNSEEN_SHARE_MAX * self._total)
         if samples > limit or is_unseen or not self._roster.trusts(peer):
             account.allowance = 0.0

@@ -11,6 +11,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -62,13 +63,14 @@ class Team:
         parameters: int,
         trained: int,
         confirmed: bool,
+        owner: Callable[[], PeerID | None] = lambda: None,
     ) -> None:
         self._neighbourhood = neighbourhood
         self._epoch = epoch
         self._steps = steps
         self.lag_max = min(LEAD_MIN, steps // 10)
         """A model that is more steps behind is stale."""
-        self.roster = Roster(own, seed=seed)
+        self.roster = Roster(own, seed=seed, owner=owner)
         self.divided = (
             DividedWork(self.roster, spec.recipe, steps=steps, batch=batch) if spec.recipe else None
         )
@@ -120,6 +122,12 @@ class Team:
     def has_newcomer(self) -> bool:
         """Whether a neighbour may be waiting for a first model: until then, it does not report."""
         return not self._neighbourhood.current.keys() <= self.roster.live.keys()
+
+    @property
+    def is_late(self) -> bool:
+        """Whether a member has settled on a final model while this peer has none."""
+        settled = (member.report.settled for member in self.roster.trusted.values())
+        return not self.agreement.root and any(settled)
 
     def _skip_to(self, step: int) -> None:
         self.work.skip_to(step * self.work.per_step)
@@ -193,7 +201,7 @@ class Team:
         position = self.work.position_of_others
         if position <= self.work.position or self.agreement.is_fetching:
             return False
-        has_witnesses = len(self.roster.live) > 1
+        has_witnesses = len(self.roster.live) > 1 or self.roster.owner() in self.roster.trusted
         is_returning = self._is_resumed and now_s < self._started_s + _RETURNING_S
         is_far = position // self.work.per_step > self.step + self.lag_max
         if is_far and now_s >= self._rejoin_at_s:

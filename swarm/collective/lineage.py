@@ -18,6 +18,7 @@ from murmura.protocols.collective.events import BitsDiffer, CollectiveEvent, Lea
 from murmura.protocols.collective.lineage import (
     AncestryWanted,
     Checksum,
+    Finished,
     Further,
     Request,
     StanceTaken,
@@ -48,6 +49,7 @@ LINEAGE: Final[Rpc[Request, Any]] = Rpc(
 _ANCESTRY: Final = LINEAGE.replying(plain(Ancestry).or_none())
 _STANCE: Final = LINEAGE.replying(plain(StanceTaken).or_none())
 _CHECKSUM: Final = LINEAGE.replying(plain(Checksum).or_none())
+_FINISHED: Final = LINEAGE.replying(plain(Finished).or_none())
 _COMPARE_S: Final = 5.0
 """The delay of a comparison, in which the other members reach the same state."""
 _CHECKSUMS_KEPT: Final = 8
@@ -74,6 +76,7 @@ class Lineage:
         suspended: Callable[[], Collection[PeerID]],
     ) -> None:
         self._me = context.me
+        self._steps = context.run.training.steps
         self._caller = resources.caller
         self._replica = replica
         self._core = core
@@ -88,7 +91,7 @@ class Lineage:
     @LINEAGE.handler
     async def answer(
         self, incoming: Incoming, request: Request
-    ) -> Ancestry | StanceTaken | Checksum | None:
+    ) -> Ancestry | StanceTaken | Checksum | Finished | None:
         match request:
             case AncestryWanted():
                 return self._replica.ancestry
@@ -101,6 +104,8 @@ class Lineage:
                             self._compare_soon(own)
                         return own
                 return None
+            case Finished():
+                return self._finished
             case _:
                 assert_never(request)
 
@@ -135,6 +140,24 @@ class Lineage:
         except CALL_FAILURES:
             return "open"
         return taken.stance if taken else "open"
+
+    async def has_finished_first(self, peer: PeerID, status: PeerStatus) -> bool | None:
+        """Compare the ages of two final models. None if there are not two, or one age is unknown."""
+        ours = self._finished
+        hashes = [fragment.lines[0] for fragment in status.fragments]
+        is_final = all(fragment.version >= self._steps for fragment in status.fragments)
+        if ours is None or not (hashes and is_final) or b"".join(hashes) == self._replica.base:
+            return None
+        with suppress(*CALL_FAILURES):
+            theirs = await _FINISHED.ask(self._caller, peer, ours)
+            if theirs and theirs != ours:
+                return theirs.unix_s < ours.unix_s
+        return None
+
+    @property
+    def _finished(self) -> Finished | None:
+        is_final = all(history.version >= self._steps for history in self._replica.histories)
+        return Finished(self._replica.changed_unix_s) if is_final else None
 
     def _stance_on(self, peer: PeerID) -> Stance:
         rivals = self._core.state.progress.rivals

@@ -250,6 +250,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             if tensors is None:
                 continue
             await resources.compute.run_own(replica.load, tensors, histories)
+            replica.changed_unix_s = manifest.written_unix_s
             replica.recall(unpack_untrusted(manifest.note_bytes))
             replica.step = min(replica.version, self._run.training.steps)
             log.info("resuming from a checkpoint: step=%d", replica.step)
@@ -278,11 +279,12 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         peer = self._peer
         if peer is None:
             return progress
+        is_gathering = peer.core.waits_for_peers > 0 and not peer.core.awaits_holder
         progress = dataclasses.replace(
             progress,
             in_run=progress.in_run and peer.core.state.ready,
             only_follows=not (peer.core.state.ready or peer.core.state.options.kept),
-            resting=peer.core.waits_for_peers > 0 and not peer.core.awaits_holder,
+            resting=is_gathering or peer.core.state.progress.is_fetching,
             samples_trained=self._local.recent.samples_trained,
             warnings=(*progress.warnings, *self._warnings(peer)),
         )
@@ -379,7 +381,10 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
                 }
                 for index, fragment in enumerate(core.state.fragments)
             ],
-            "members": [{"peer_id": str(who), "role": peer.workload.role_of(who)} for who in core.state.contacts],
+            "members": [
+                {"peer_id": str(who), "role": peer.workload.role_of(who)}
+                for who in core.state.contacts
+            ],
         }
         return {**peer.workload.detail(), **peer.defence.detail(), **status}
 

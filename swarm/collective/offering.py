@@ -42,7 +42,11 @@ class Offering:
     """One peer's side of the service."""
 
     def __init__(
-        self, context: RunContext, caller: Caller, core: Collective[AdaptivePlanning], speeds: Speeds
+        self,
+        context: RunContext,
+        caller: Caller,
+        core: Collective[AdaptivePlanning],
+        speeds: Speeds,
     ) -> None:
         self._run = context.run
         self._rng = context.rng
@@ -91,7 +95,11 @@ class Offering:
         if decision.verdict == "time-link" and not self._offer.download_s:
             await self._time_link(peer)
             decision = await self._ask(peer)
-        if decision.verdict == "time-step" and self._speeds.can_measure and not self._offer.sample_s:
+        if (
+            decision.verdict == "time-step"
+            and self._speeds.can_measure
+            and not self._offer.sample_s
+        ):
             sample_s = await self._speeds.own_sample_s(math.ceil(self._run.training.batch / 2))
             self._offer = replace(self._offer, sample_s=sample_s)
             decision = await self._ask(peer)

@@ -349,7 +349,10 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
             self._driver.feed(events.StatusFailed(trio.current_time(), peer, is_loading))
             return
         stance = await self.sync.lineage.stance_of(peer, status)
-        self._driver.feed(events.StatusAnswered(trio.current_time(), peer, status, stance))
+        is_first = await self.sync.lineage.has_finished_first(peer, status)
+        self._driver.feed(
+            events.StatusAnswered(trio.current_time(), peer, status, stance, is_first)
+        )
 
     async def _fetch(self, wanted: events.FetchState) -> None:
         if self._offering is None or await self._offering.may_fetch(wanted):

@@ -116,8 +116,14 @@ class StateSync:
 
     async def change(self, change: Callable[[], None]) -> None:
         """Change the outer state on the compute thread."""
+        unix_s = self._context.unix_s()
+
+        def stamped() -> None:
+            self._replica.changed_unix_s = unix_s
+            change()
+
         async with self._lock:
-            await self._compute.run_own(change)
+            await self._compute.run_own(stamped)
 
     async def compare_bits(self, fragment: int) -> None:
         async with self._lock:

@@ -104,7 +104,9 @@ def _join_seconds(run: RunSpec, nodes: int, round_s: float, upload_bytes_s: floa
     else:
         mean_bytes = _BYTES_PER_PARAMETER[spec.codec][1] * trained_numbers(run)
     spare_bytes_s = nodes * (upload_bytes_s - round_bytes(run, nodes) / round_s)
-    return join_seconds(run, nodes, mean_bytes=mean_bytes, round_s=round_s, download_bytes_s=spare_bytes_s)
+    return join_seconds(
+        run, nodes, mean_bytes=mean_bytes, round_s=round_s, download_bytes_s=spare_bytes_s
+    )
 
 
 def scaling(run: RunSpec, nodes: int, machine: MemberSpeed) -> Scaling:

@@ -171,10 +171,12 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             return progress
         is_waiting = peer.core.waits_for_peers > 0 and not peer.core.awaits_holder
         warnings = (*progress.warnings, *peer.warnings)
+        team = peer.core.team
         return dataclasses.replace(
             progress,
             resting=is_waiting or peer.waiting_for is not None,
             warnings=warnings,
+            only_follows=bool(team and team.is_late) or (peer.core.starting and not self._step),
             samples_trained=self._local.recent.samples_trained,
         )
 

@@ -152,6 +152,7 @@ class GossipPeer(WholeModelPeer[GossipEvent, GossipEffect]):
             has_begun=context.has_begun,
             batch=run.training.batch,
             confirmed=confirmed,
+            owner=context.owner_node,
         )
         self.confirmed = confirmed and self.core.finished
         """To be stored with the model, and passed back after a restart."""

@@ -73,6 +73,9 @@ class Delivery:
         if self.has_rested:
             self._waiting = Waiting(trio.current_time(), patience_s, is_resting=True)
             self._machine.pausing.rest(self._reason)
+            final = read_final(membership.folder, participation.run)
+            completion.resting_with = final.sha256 if final else ""
+        participation.owner_node = self._record.owner
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         await self._endpoints.open(DELIVERY.serve(self._answer))
@@ -228,5 +231,6 @@ class Delivery:
     def _store(self, record: DeliveryRecord) -> None:
         if record != self._record:
             self._record = record
+            self._participation.owner_node = record.owner
             with suppress(OSError):  # after a restart, the node then loads the model first
                 write_sealed(self._path, self._participation.membership.run_id, encode(record))

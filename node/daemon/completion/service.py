@@ -10,6 +10,7 @@ from typing import Final
 import trio
 
 from murmura.node.daemon.amendments.service import Amendments
+from murmura.node.daemon.monitoring.presence import Presence
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.service import TrainingService
 from murmura.node.machine.host.logs import DETAIL
@@ -41,6 +42,7 @@ _IDLE_POLL_S: Final = 10.0
 COMPLETION: Final = Rpc(SERVICE, flag(REQUEST, {}), Format(report_untrusted), timeout_s=20.0)
 """Patient, because a member does not answer while it loads torch."""
 _ASKED_MAX: Final = 64
+_DIAL_S: Final = 5.0
 
 
 class Completion:
@@ -53,6 +55,9 @@ class Completion:
         self._participation = participation
         self.abandoned: list[str] = []
         """The names of the members for which `wait` ran out of time."""
+        self.resting_with = ""
+        """The hash of the final model of a node that has it only on disk."""
+        self._started_s = trio.current_time()
         self._is_collecting = False
         self._has_passed = False
         """Both barriers. This holds during the drain, when the mode no longer reports its end."""
@@ -138,14 +143,37 @@ class Completion:
         """Return False as soon as this node turns out not to be at the end."""
         self._is_collecting = True
         self._barriers = self._new_barriers()
-        if not await self._until(self._barriers.may_collect):
+        if not await self._until(self._may_collect):
             return False
         before = self.final_sha256
         if collect is not None:
             await collect()
         self._collected = before or self.final_sha256
         self._is_collecting = False
-        return await self._until(self._barriers.may_leave) and not self._has_other_result
+        return await self._until(self._may_leave) and not self._has_other_result
+
+    def _may_collect(
+        self, now_s: float, own: CompletionReport, members: dict[PeerID, CompletionReport]
+    ) -> bool:
+        return not self._awaits_redial(now_s) and self._barriers.may_collect(now_s, own, members)
+
+    def _may_leave(
+        self, now_s: float, own: CompletionReport, members: dict[PeerID, CompletionReport]
+    ) -> bool:
+        return self._barriers.may_leave(now_s, own, members, self._machine.rates.sent_bytes)
+
+    def _awaits_redial(self, now_s: float) -> bool:
+        """Tell whether an absent member may have finished first, and has had no time to dial us."""
+        presence = self._machine.services.find(Presence)
+        redialled_s = self._started_s + self._machine.config.isolated_after_s + _DIAL_S
+        if now_s >= redialled_s or not (
+            presence and self._participation.progress().samples_trained
+        ):
+            return False
+        return any(
+            contact["may_be_further"] and contact["seconds_ago"] > now_s - self._started_s
+            for contact in presence.status()["last_contacts"]
+        )
 
     async def _until(
         self, is_open: Callable[[float, CompletionReport, dict[PeerID, CompletionReport]], bool]
@@ -186,15 +214,19 @@ class Completion:
     def _report(self) -> CompletionReport:
         run = self._participation.membership.spec
         training = self._machine.services.find(TrainingService)
-        is_active = self._is_active and self._participation.progress().waiting_for != HALTED
+        progress = self._participation.progress()
+        is_active = self._is_active and progress.waiting_for != HALTED
+        has_nothing = progress.step is None and not self._participation.checkpoints.has_any
+        only_follows = progress.only_follows or has_nothing
+        stored = self.resting_with if self._machine.pausing.is_resting else ""
         is_training = self._machine.config.train and not self.is_finished
         is_replicating = training is not None and training.is_replicating()
         return CompletionReport(
             phase=run.phase_id if run else None,
-            finished=self.is_finished,
-            working=is_active and (is_training or is_replicating),
-            collecting=is_active and self._is_collecting,
-            final=self.final_sha256,
+            finished=self.is_finished or bool(stored),
+            working=is_active and ((is_training and not only_follows) or is_replicating),
+            collecting=is_active and (self._is_collecting or (is_training and only_follows)),
+            final=self.final_sha256 or stored,
         )
 
     @COMPLETION.handler

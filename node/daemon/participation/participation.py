@@ -55,6 +55,8 @@ class Participation:
     """None until the run is known."""
     evidence: EvidenceService | None = None
     """In a verified run, once it is running. It starts before training, which a pause may delay."""
+    owner_node: PeerID | None = None
+    """The other node that has last proved that it has the run's owner key."""
     is_leaving: bool = False
     """`murmura leave` is in progress, so other leavers must not rely on this node."""
     had_finished: bool = False

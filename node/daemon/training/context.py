@@ -49,6 +49,7 @@ def context_of(participation: Participation, run: RunSpec | None = None) -> RunC
         name_of=participation.names.name_of,
         excludes=lambda peer: machine.banning.is_banned(peer) or allowlist.refuses(peer),
         is_expelled=lambda peer: peer in allowlist.access.banned,
+        owner_node=lambda: participation.owner_node,
         files=participation.transfers.given,
         may_reuse=participation.transfers.may_reuse,
         siblings=read_siblings(participation.membership.folder),

@@ -90,6 +90,10 @@ class CheckpointFiles:
 
     # --- reading ---
 
+    @property
+    def has_any(self) -> bool:
+        return bool(self._here)
+
     def has(self, part: Part) -> bool:
         """Tell whether a part's present state is stored."""
         try:

@@ -155,6 +155,10 @@ class Checkpoints:
     # --- the interface for modes (swarm.mode.CheckpointStore) ---
 
     @property
+    def has_any(self) -> bool:
+        return self._files.has_any
+
+    @property
     def enabled(self) -> bool:
         return self._config.checkpoints
 

@@ -218,7 +218,12 @@ class AdaptivePlanning:
             self._check = self._verifier.choose(assignment.plan, reports)
         self._open_s = self.admission.open_s if len(reports) == 1 else 0.0
         self._outcome = next_plan(
-            assignment.budget, assignment.plan, event.version, reports, alone_s=assignment.work.alone_s, open_s=self._open_s
+            assignment.budget,
+            assignment.plan,
+            event.version,
+            reports,
+            alone_s=assignment.work.alone_s,
+            open_s=self._open_s,
         )
         return ()
 

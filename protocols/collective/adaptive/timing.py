@@ -108,7 +108,11 @@ class Timing:
         if self._awaits_first_worker(share) and state.now_s < silent_at_s:
             state.waits_until_s = silent_at_s  # we cannot know how long the first step takes
             return False
-        if is_done or self._keeps_joiner_waiting or (assignment.fresh and self._admission.ends_round):
+        if (
+            is_done
+            or self._keeps_joiner_waiting
+            or (assignment.fresh and self._admission.ends_round)
+        ):
             return True
         # An early announcement cannot cut our work short, and the last round has no successor.
         needed = 1.0 if assignment.is_last_round else 0.5

@@ -77,6 +77,8 @@ class Replica:
         self.histories = [History() for _ in names]
         """Updated on the compute thread together with the outer state."""
         self.ancestry = Ancestry.of(0, FIRST_HASH)
+        self.changed_unix_s = 0.0
+        """When the outer state last changed, or was stored by an earlier process."""
         self.step = 0
         """The run's step, copied from the core so that it survives a restart of the core."""
         self.trained = [0] * len(names)
