@@ -29,6 +29,7 @@ from murmura.moe.result.exporting import Exporting
 from murmura.moe.result.gathering import LiveExperts
 from murmura.moe.result.outcome import COMPLETE, FORCE_HINT, Outcome
 from murmura.moe.result.stored import HeldPart, Inventory, store_inventory
+from murmura.moe.sparing import Pace, Sparing
 from murmura.moe.storage.disk import part_name, part_of
 from murmura.moe.table import call_figures, expert_rows, host_rows
 from murmura.moe.trunk.architecture import architecture_of
@@ -116,6 +117,7 @@ class MoeMode:
         self._capacities: dict[PeerID, int] = {}
         self._experts_left = trio.Event()
         self._awaits_holder = False
+        self._sparing = Sparing(context, self._pace)
         self._handing_over = trio.CancelScope()
 
     @property
@@ -144,6 +146,7 @@ class MoeMode:
         wire = {
             **(self._layer_host or self._peer).wire(),
             **self._placing.wire(),
+            **self._sparing.wire(),
             **(self._outcome.wire() if self._outcome else {}),
             **STATE.serve(self._answer_state),
             **GOSSIP.serve(self._answer_gossip, limits_for=self._gossip_limits),
@@ -157,6 +160,8 @@ class MoeMode:
     ) -> None:
         founds = await self._context.founding()
         await self._wait_for_a_member()
+        if not founds and self._peer is None and self._run.amendment is None:
+            await self._sparing.wait_until_needed(resources.caller)
         self._context.checkpoints.retain((FINAL_PART, *checkpoint_parts(self._run)))
         await self._store_inventory(None)
         self._resources = resources
@@ -484,7 +489,30 @@ class MoeMode:
     def _lacks_experts(self) -> bool:
         return not self._model.has_tokenizer and self._unhosted > 0
 
+    def _pace(self) -> Pace:
+        trunk = self._trunk.progress()
+        step = trunk.step or 0
+        is_training = self._context.options.train and not trunk.problems
+        is_starting = not (step or self._nodes_missing > 0)
+        is_hosted = is_starting or not self._unhosted
+        return Pace(
+            is_complete=is_training and is_hosted and step < self._run.training.steps,
+            step=step,
+            samples_per_second=trunk.samples_per_second or 0.0,
+        )
+
     def progress(self) -> Progress:
+        if pace := self._sparing.reported:
+            steps = self._run.training.steps
+            return Progress(
+                role="standby",
+                step=min(pace.step, steps - 1),
+                steps=steps,
+                finished=False,
+                waiting_for="the final model (a spare: calls to its experts would slow the run down)",
+                resting=True,
+                only_follows=True,
+            )
         trains = self._trunk.gossip is not None
         hosted = len(self._peer.server.hosted) if self._peer is not None else 0
         trunk = self._trunk.progress()
@@ -501,6 +529,7 @@ class MoeMode:
                 not self._context.options.train or self._returning_s > 0 or self._nodes_missing > 0
             ),
             warnings=(*trunk.warnings, *of_experts),
+            only_follows=self._sparing.has_waited and not trunk.samples_trained,
         )
         if self._outcome is None:
             return progress

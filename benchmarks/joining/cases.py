@@ -18,6 +18,7 @@ class Job:
     """Those that the real job trains."""
     stand_in: float
     """Those that the small model trains."""
+    model: str = "base"
     hosts: int = 1
     batch: int = 4
     context: int = 32
@@ -39,8 +40,8 @@ class Friends:
     """The shares of the steps at which they stop, and return."""
 
 
-_ADAPTERS: Final = "--model base --lora 64"
-_WEIGHTS: Final = "--model base --all-weights"
+_ADAPTERS: Final = "--lora 64"
+_WEIGHTS: Final = "--all-weights"
 JOBS: Final = {
     # A 0.5B model at rank 16, for 15 minutes.
     "adapters": Job(_ADAPTERS, 240, 0.31, 8.8e6, 565e3),
@@ -50,7 +51,8 @@ JOBS: Final = {
     "weights-long": Job(_WEIGHTS, 240, 0.75, 135e6, 830e3),
     # An 8B model at rank 16.
     "pipeline": Job(f"{_ADAPTERS} --stages 3", 48, 0.6, 42e6, 565e3, hosts=3, batch=8, context=64),
-    "moe": Job("--size 2M --mode moe --moe 4", 240, 0.31, 1, 1),
+    # A mixture of 135M parameters, for 15 minutes.
+    "moe": Job("--mode moe", 120, 0.62, 135e6, 830e3, model="mixture"),
 }
 FRIENDS: Final = {
     "equal": Friends(0.0),

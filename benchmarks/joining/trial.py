@@ -42,13 +42,13 @@ def run_trial(folder: Path, job: Job, friends: Friends | None, seed: int, log: P
 async def _scenario(folder: Path, job: Job, friends: Friends | None, world: World) -> Outcome:
     connect_homes(world, scale=job.scale)
     shutil.copy(folder / "text.txt", "text.txt")
-    shutil.copytree(folder / "base", "base")
+    shutil.copytree(folder / job.model, "base")
     owner = world.node("owner")
     owner.verb = "train"
     owner.layer_s = job.layer_s
     upload = f"--upload {HOME_UPLOAD_BYTES_S * 8 / job.scale / 1e3:.0f}kbit" * (job.hosts > 1)
     owner.start(
-        f"text.txt {job.options} --context {job.context} --batch {job.batch} {upload} -o tuned"
+        f"text.txt --model base {job.options} --context {job.context} --batch {job.batch} {upload} -o tuned"
         f" --tokens {job.steps * job.batch * job.context} --exit-when-done"
     )
     invite = await owner.invite()
@@ -59,7 +59,7 @@ async def _scenario(folder: Path, job: Job, friends: Friends | None, world: Worl
 
     def is_saved() -> bool:
         for name, node in world.nodes.items():
-            if samples[name] <= job.batch:  # a first batch may precede the download
+            if not samples[name]:
                 received[name] = world.internet.access[name].received_bytes
             samples[name] = max(samples[name], node.progress.samples_trained or 0)
         return _has_model("tuned")
@@ -97,8 +97,7 @@ async def _visit(world: World, name: str, job: Job, friends: Friends, invite: st
 def _join(node: Node, job: Job, invite: str, slower: int = 1) -> None:
     node.verb = "join"
     node.layer_s = job.layer_s * slower
-    base = "--model base" * ("--model" in job.options)
-    node.start(f"--join {invite} {base} -o {node.name}-model --yes --exit-when-done")
+    node.start(f"--join {invite} --model base -o {node.name}-model --yes --exit-when-done")
 
 
 def _has_model(path: str) -> bool:

@@ -31,6 +31,7 @@ _ROUNDS: Final = {
     "gather_floor_s": 120.0,
     "gather_ceiling_s": 360.0,
     "recipe": None,
+    "spares": None,
     "spot_checks": None,
 }
 _FLAGS: Final = ("--device", "cpu", "--threads", "1", "--nice", "0", "--notices", "off")

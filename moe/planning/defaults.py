@@ -43,6 +43,7 @@ def _table(work: Workload) -> Table:
         **experts,
         **host_keys(work.model, work.members or 1, work.upload_bytes_s),
         "recipe": Commented(recipe, "members divide the work, and end with one model"),
+        "spares": Commented(True, "a further node joins only if the run then ends sooner"),
         "average_every": Commented(_AVERAGE_EVERY, "steps between averages of all but the experts"),
         "trunk_codec": Commented("e3m0", "those travel as 4-bit differences"),
     }

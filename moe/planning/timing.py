@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from murmura.moe.planning.forecast import expert_count, expert_parameters, trunk_parameters
@@ -49,10 +50,27 @@ _BACKUP_SHARE_MAX: Final = 0.5
 
 def estimate(run: RunSpec, nodes: int, speed: MemberSpeed) -> Estimate:
     """Estimate a run with remote experts on this many members."""
-    step = step_time(
-        run, nodes, speed.part_rates, speed.upload_bytes_s, overhead_s=speed.overhead_s
-    )
-    return Estimate.of_steps(run, nodes, speed, load(run, nodes), step)
+    spec = run.settings(MoeSpec)
+
+    def step_of(hosts: int) -> StepTime:
+        rates = speed.part_rates
+        return step_time(run, hosts, rates, speed.upload_bytes_s, overhead_s=speed.overhead_s)
+
+    hosts = min(nodes, spec.nodes_to_start) if spec.spares else nodes
+    while hosts < nodes and step_of(hosts + 1).seconds <= step_of(hosts).seconds:
+        hosts += 1
+    found = Estimate.of_steps(run, hosts, speed, load(run, hosts), step_of(hosts))
+    return replace(found, active_nodes=hosts if spec.spares else None)
+
+
+def is_slowed_by_joiner(run: RunSpec, nodes: int, rate: float, upload_bytes_s: float) -> bool:
+    """Tell whether steps take longer with a further member on this link.
+
+    Args:
+      rate: a member's samples per second. In a group it includes waiting, which is then assumed to stay.
+    """
+    present_s = _pace(run, nodes).samples / (nodes * rate)
+    return step_time(run, nodes + 1, [rate], upload_bytes_s).seconds > present_s
 
 
 def load(run: RunSpec, nodes: int) -> StepLoad:

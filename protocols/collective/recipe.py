@@ -46,7 +46,7 @@ class Budget:
     recipe: Recipe
     spares: bool = False
     trainers_min: int = 1
-    """With `spares`, the members that the owner has asked for."""
+    """With `spares`, the members that the owner has asked for or expects."""
 
     @property
     def samples(self) -> int:

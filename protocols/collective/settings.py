@@ -112,8 +112,9 @@ class CollectiveSpec:
     """If a member leaves during an average, the others keep the finished parts and repeat only its
     shard. Verified runs and `one_byte` always repeat the whole exchange."""
     spares: bool = False
-    """With a `recipe`, a peer beyond `peers_to_start` trains only if the run then ends at least 5%
-    sooner. It measures its link and its speed before it downloads the model. The others are spares."""
+    """With a `recipe`, a further peer trains only if the run then ends at least 5% sooner, which it
+    measures before it downloads the model. A tie does not shrink the group below `peers_to_start` or
+    `expected_peers`."""
 
     def __post_init__(self) -> None:
         refuse_excluded(self._features())
@@ -239,4 +240,5 @@ def budget_of(run: RunSpec) -> Budget:
     """Return the work of a run that has a recipe."""
     spec = run.settings(CollectiveSpec)
     recipe = replace(RECIPES[spec.recipe], mean_shrinks=spec.traits.mean_shrinks)
-    return Budget(run.training.steps, run.training.batch, recipe, spec.spares, spec.peers_to_start)
+    wanted = max(spec.peers_to_start, spec.expected_peers)
+    return Budget(run.training.steps, run.training.batch, recipe, spec.spares, wanted)

@@ -36,8 +36,8 @@ class PeerOptions:
     rng: random.Random
     founds: bool = False
     """This peer creates the run, and fetches no state."""
-    founds_alone: bool = False
-    """It is a new run, for which no members of an earlier phase are waiting."""
+    is_amended: bool = False
+    """The members of an earlier phase start together."""
     kept: bool = False
     """`step` and `fragments` come from a checkpoint."""
     was_alone: bool = False

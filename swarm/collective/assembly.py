@@ -109,7 +109,7 @@ def open_peer(
     options = PeerOptions(
         rng=core_rng,
         founds=founds,
-        founds_alone=founds and context.run.amendment is None,
+        is_amended=context.run.amendment is not None,
         kept=kept,
         was_alone=context.was_alone(),
         verified=not replica.inner.keeps_progress,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
@@ -85,7 +85,7 @@ class Pace:
 def estimate(run: RunSpec, nodes: int, speed: MemberSpeed) -> Estimate:
     """Estimate a gossip run on this many members."""
     if run.settings(GossipSpec).recipe:
-        return Estimate.of_shared_work(scaling(run, nodes, speed))
+        return replace(Estimate.of_shared_work(scaling(run, nodes, speed)), active_nodes=None)
     return Estimate.of_steps(run, nodes, speed, load(run, nodes))
 
 

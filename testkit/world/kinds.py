@@ -77,10 +77,12 @@ def _whole_model_kinds(mode: str) -> dict[str, Kind]:
 
 _BYTE_MODEL: Final[dict[str, object]] = {"model.layers": 1, "model.width": 16}
 _COLLECTIVE: Final = _whole_model_kinds("collective")
-_SHARED: Final = _COLLECTIVE["collective"]
+_GROUP: Final = {"collective.expected_peers": 4}
+"""Runs this short gain little from a group, whose members would otherwise become spares."""
+_SHARED: Final = _COLLECTIVE["collective"].with_keys(_GROUP)
 _LONGER: Final = replace(_SHARED, layer_s=0.4).with_keys(_steps(112))
 """In a shorter run, the planner leaves most of the work to one machine."""
-_SHARDED: Final = _COLLECTIVE["collective, shards"]
+_SHARDED: Final = _COLLECTIVE["collective, shards"].with_keys(_GROUP)
 _PIPELINE: Final = Kind(
     mode="pipeline",
     options="--model base --lora 2 --stages 3 --context 16 --batch 2",
@@ -115,6 +117,9 @@ KINDS: Final = {
     "collective": _LONGER,
     "collective, shards": replace(_SHARDED, layer_s=0.4).with_keys(_steps(112)),
     "collective, standby": replace(_SHARED, has_far_members=True),
+    "collective, spares": replace(
+        _LONGER.with_keys({"collective.expected_peers": None}), speeds=(1, 0.15, 1, 1)
+    ),
     "collective, reserve": _LONGER.with_keys({"collective.group_max": 2}),
     "collective, seats": replace(
         _SHARED.with_keys({"collective.group_max": 3, **_steps(128)}), speeds=(1, 1, 1, 2.5)
@@ -125,6 +130,7 @@ KINDS: Final = {
     "collective, fragments": replace(_SHARED, layer_s=0.25).with_keys(
         {
             "collective.recipe": None,
+            "collective.spares": None,
             "collective.spot_checks": None,
             "collective.aggregate": None,
             "collective.resume_exchanges": None,
@@ -138,7 +144,7 @@ KINDS: Final = {
     "collective, 16-bit experts": Kind(
         mode="collective",
         options="--model base --expert-bits 16 --context 16 --tokens 8k --batch 8",
-        keys=_steps(112),
+        keys=_steps(112) | _GROUP,
         base={"num_hidden_layers": 1, "num_experts": 4, "initializer_range": 0.02},
         is_pretrained=False,
         layer_s=0.4,

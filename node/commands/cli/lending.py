@@ -17,7 +17,9 @@ from murmura.node.machine.host.config import EffectiveSettings, NodeConfig
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.cpu_speed import measured_node
 from murmura.node.stored.forecast.disk import DiskUse
+from murmura.node.stored.forecast.hardware import Hardware
 from murmura.node.stored.forecast.job import job_seconds
+from murmura.node.stored.forecast.joining import RunState, prospect
 from murmura.node.stored.forecast.memory import expected_peak
 from murmura.node.stored.forecast.plan import estimate
 from murmura.node.stored.forecast.requirements import (
@@ -37,7 +39,9 @@ from murmura.swarm.inputs.kinds.models.registry import model_kind
 _ALWAYS: Final = "always"
 
 
-def checked_costs(run: RunSpec, effective: EffectiveSettings, folder: Path) -> list[str]:
+def checked_costs(
+    run: RunSpec, state: RunState, effective: EffectiveSettings, folder: Path
+) -> list[str]:
     """Describe the run and its costs. Raises ConfigError if this machine cannot take part."""
     config = effective.config
     title = f"The run {shown(run.name)} trains {describe_run(run)}."
@@ -54,10 +58,12 @@ def checked_costs(run: RunSpec, effective: EffectiveSettings, folder: Path) -> l
     check_machine(run, config, folder)
     storage = Storage.of(run, config, folder)
     check_room(storage, config, folder)
-    return [title, *_costs(run, config, storage)]
+    return [title, *_costs(run, state, config, storage)]
 
 
-def later_costs(run: RunSpec, effective: EffectiveSettings, folder: Path) -> list[str]:
+def later_costs(
+    run: RunSpec, state: RunState, effective: EffectiveSettings, folder: Path
+) -> list[str]:
     """Like `checked_costs`, for the run to which the invite's team has moved."""
     name = shown(run.name)
     if not effective.config.follow:
@@ -68,10 +74,10 @@ def later_costs(run: RunSpec, effective: EffectiveSettings, folder: Path) -> lis
     moved = f"This invite's team has moved on to the run {name}."
     if run.has_own_data:  # data never passes to a later run, so the node says why it skips this one
         return [moved]
-    return [moved, *checked_costs(run, implying(effective, data=""), folder)]
+    return [moved, *checked_costs(run, state, implying(effective, data=""), folder)]
 
 
-def _costs(run: RunSpec, config: NodeConfig, storage: Storage) -> Iterator[str]:
+def _costs(run: RunSpec, state: RunState, config: NodeConfig, storage: Storage) -> Iterator[str]:
     memory = expected_peak(run, config)
     needs = [f"Memory: about {memory}."] if memory else []
     if storage.download_bytes is None:
@@ -90,13 +96,33 @@ def _costs(run: RunSpec, config: NodeConfig, storage: Storage) -> Iterator[str]:
         yield " ".join(needs)
     info = info_of(run.mode)
     if info.estimator and run.model.transformer:
-        nodes = max(2, info.nodes_to_start(run))
+        nodes = max(state.trainers + 1, info.nodes_to_start(run))
         hardware = measured_node(config, run.model.transformer.width)
-        seconds = job_seconds(run, estimate(run, hardware, nodes).seconds, nodes, hardware)
+        found = estimate(run, hardware, nodes)
+        seconds = job_seconds(run, found.seconds, found.active_nodes or nodes, hardware)
         yield f"Time: about {duration(seconds)} in all, on {nodes} machines like this one."
+        if config.train:
+            yield f"Role: {_role(run, state, hardware)}."
         yield f"Traffic: {traffic_summary(run, hardware, nodes)}."
     if run.has_own_data and config.train:
         yield f"Your data stays here, but {info.sends} can reveal its content."
+
+
+def _role(run: RunSpec, state: RunState, hardware: Hardware) -> str:
+    if state.step >= run.training.steps:
+        return "none, because the run has finished; this machine fetches the result"
+    if state.trainers < (needed := info_of(run.mode).nodes_to_start(run)):
+        return f"trains; the run needs {needed} machines, and has {state.trainers}"
+    if run.has_own_data:
+        return "trains on its own data, which adds to the model and does not shorten the run"
+    found = prospect(run, hardware, state)
+    left = f"about {duration(found.seconds_left)} left after step {state.step:,}"
+    if found.saves:
+        return f"trains, if its link and speed are as forecast; of {left}, that saves {found.saves:.0%}"
+    role = "probably a spare" if found.is_spare else "trains"
+    if found.is_too_late:
+        return f"{role}; with {left}, its download would end too late to help"
+    return f"{role}; with {hardware.link}, the run would not end sooner ({left})"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import statistics
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import trio
 
@@ -16,15 +17,18 @@ from murmura.node.daemon.team.service import TeamService
 from murmura.node.errors import NodeError, what_a_person_can_fix
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.machine.host.paths import Paths
+from murmura.node.stored.forecast.joining import RunState
 from murmura.node.stored.run.model_store import FILE_LIST
 from murmura.node.stored.team.store import Teams
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
 from murmura.protocols.run.files import LIST_BYTES_MAX
+from murmura.protocols.run.public import PublicStatus
 from murmura.protocols.team.announcement import content_of
 from murmura.swarm.inputs.files.fetching import FileFetcher
 from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.public_rpcs import BRIEF, STATUS
 from murmura.swarm.runtime.state.chunks import FetchError
 
 _LIST_S: Final = 30.0
@@ -33,9 +37,13 @@ _OWN_RUN_S: Final = 10.0
 """Members that have stayed in the invite's run get this long to answer first."""
 _AGAIN_S: Final = 1.0
 _DONORS_MAX: Final = 8
+_IDLE_ROLES: Final = ("standby", "spare", "helps")
+_Heard: TypeAlias = Callable[[Iterable[PublicStatus]], None]
 
 
-def preview(effective: EffectiveSettings, run_loop: Callable[..., bool] | None = None) -> RunSpec:
+def preview(
+    effective: EffectiveSettings, run_loop: Callable[..., bool] | None = None
+) -> tuple[RunSpec, RunState]:
     """Connect as a helper until the run and its model's file list are stored. Raises NodeError.
 
     If the run's team has moved on, return the team's present run.
@@ -43,14 +51,27 @@ def preview(effective: EffectiveSettings, run_loop: Callable[..., bool] | None =
     helper = effective.with_values(
         "preview", host=False, train=False, follow=False, page=False, http_listen="", device="cpu"
     )
+    statuses: list[PublicStatus] = []
     with prepared(helper) as startup:
+        visit = partial(_visit, startup, statuses.extend, follows=effective.config.follow)
         try:
-            (run_loop or trio.run)(partial(_visit, startup, follows=effective.config.follow))
+            (run_loop or trio.run)(visit)
         except BaseExceptionGroup as group:
             if group.subgroup(KeyboardInterrupt):
                 raise KeyboardInterrupt from group
             raise what_a_person_can_fix(group) from group
-        return startup.membership.spec or _later_run(effective.paths, startup.membership.run_id)
+        run = startup.membership.spec or _later_run(effective.paths, startup.membership.run_id)
+    return run, _state_of([status for status in statuses if status.run == run.run_id])
+
+
+def _state_of(statuses: Sequence[PublicStatus]) -> RunState:
+    """A member's peers include this node, and members that have not answered."""
+    active = [status for status in statuses if status.in_run and status.role not in _IDLE_ROLES]
+    if not active:
+        return RunState()
+    members = statistics.median_low(status.peers or 1 for status in active)
+    trainers = max(len(active), members - (len(statuses) - len(active)))
+    return RunState(statistics.median_low(status.step or 0 for status in active), trainers)
 
 
 def _later_run(paths: Paths, run_id: RunID) -> RunSpec:
@@ -63,11 +84,11 @@ def _later_run(paths: Paths, run_id: RunID) -> RunSpec:
         raise NodeError(f"the team has moved to a later run: {error.reason}") from error
 
 
-async def _visit(startup: Startup, *, follows: bool, **seams: Any) -> bool:
+async def _visit(startup: Startup, heard: _Heard, *, follows: bool, **seams: Any) -> bool:
     async with trio.open_nursery() as nursery:
 
         def opened(participation: Participation) -> None:
-            nursery.start_soon(_fetch_and_stop, participation)
+            nursery.start_soon(_fetch_and_stop, participation, heard)
             nursery.start_soon(partial(_stop_if_moved, participation, follows=follows))
 
         await serve(startup, build_services=lambda _: (), opened=opened, **seams)
@@ -93,8 +114,10 @@ async def _stop_if_moved(participation: Participation, *, follows: bool) -> None
         nursery.cancel_scope.cancel()
 
 
-async def _fetch_and_stop(participation: Participation) -> None:
+async def _fetch_and_stop(participation: Participation, heard: _Heard) -> None:
     await participation.joining.run_known.wait()
+    members = (await participation.transfers.shuffled_peers())[:_DONORS_MAX]
+    heard((await STATUS.ask_all(participation.caller, members, BRIEF)).values())
     if model := participation.run.model.directory:
         async with ComputeThread("preview") as hashing:
             fetcher = FileFetcher(participation.caller, hashing)

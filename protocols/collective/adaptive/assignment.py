@@ -29,9 +29,10 @@ class Assignment:
         self.work = LocalWork()
         self.data = DataWait(is_streamed=is_streamed)
         self.first_plan = first_plan(budget, first_step)
-        is_unaccompanied = state.options.founds_alone and state.spec.peers_to_start == 1
-        self.starts_alone = budget.spares and is_unaccompanied
-        """This peer takes the first round by itself, so that others are admitted before they train."""
+        is_for_one = state.spec.peers_to_start == 1 and not state.options.is_amended
+        self.has_lone_start = budget.spares and is_for_one
+        """The founder takes the first round by itself, so that others are admitted before they train."""
+        self.starts_alone = self.has_lone_start and state.options.founds
         self.first_worker = state.own
         """A peer that has samples in the first round, however small the batch is."""
         self.unseated = b""

@@ -42,6 +42,8 @@ _INVITED_ROUNDS: Final = 3
 """An invitation lapses after both of these."""
 _TURN_S: Final = 120.0
 """The head start that each peer of the reserve has over the next, in taking the run over."""
+_FIRST_ROUND_S: Final = 600.0
+"""How long a new peer waits for the first round of a founder that starts alone."""
 FORCED_S: Final = 300.0
 """An operator's decision lapses after this long, so that it does not apply to a later outage."""
 
@@ -77,8 +79,13 @@ class SampledMembership:
     @property
     def may_start(self) -> bool:
         """A peer from the reserve needs a member's state, and never starts from the initial one."""
-        has_state = self._state.options.kept or self._assignment.fragment.plan is not None
-        return has_state or not (self._roster.is_crowded and self._has_slept)
+        state = self._state
+        if state.options.kept or self._assignment.fragment.plan is not None:
+            return True
+        is_early = state.now_s < self._assignment.planned_s + _FIRST_ROUND_S
+        if self._assignment.has_lone_start and state.progress.has_company and is_early:
+            return False
+        return not (self._roster.is_crowded and self._has_slept)
 
     @property
     def only_follows(self) -> bool:

@@ -110,7 +110,7 @@ class Estimate:
     join_seconds: float | None = None
     """The time until a further member trains; also None if it cannot catch up."""
     active_nodes: int | None = None
-    """The members that train, if the others are spares."""
+    """The members that train, if the mode makes spares of the others."""
     step: StepTime | None = None
     """The details of a step, if its parts wait for each other."""
     scaling: Scaling | None = None

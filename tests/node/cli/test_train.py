@@ -17,6 +17,7 @@ from murmura.node.commands.create.hub import hub_name
 from murmura.node.commands.create.suggestions import QLORA_GB, TRIAL_MODEL, suggested_models
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.screen import Screen
+from murmura.node.stored.forecast.joining import RunState
 from murmura.node.stored.forecast.memory import Memory
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.invite import Invite
@@ -46,7 +47,7 @@ def start(tmp_path_factory, monkeypatch):
 
     def preview(_, effective, screen):
         effective.paths.run_dir(RUN.run_id).mkdir(parents=True, exist_ok=True)
-        return RUN
+        return RUN, RunState()
 
     def start(*words):
         result = SimpleNamespace(config=None)

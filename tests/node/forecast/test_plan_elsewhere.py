@@ -181,7 +181,7 @@ def test_a_joining_peer_downloads_one_state_and_replays_the_rounds_meanwhile(tmp
 
     def seconds(round_s: float, download_bytes_s: float = 1e8) -> float | None:
         return host_work.join_seconds(
-            run, mean_bytes=8e9, round_s=round_s, download_bytes_s=download_bytes_s
+            run, 4, mean_bytes=8e9, round_s=round_s, download_bytes_s=download_bytes_s
         )
 
     assert seconds(240) == pytest.approx(640 + 1280 / 240 * 120 + 240 / 2)
@@ -194,7 +194,9 @@ def test_members_serve_a_joining_peer_with_their_spare_bandwidth(tmp_path):
     found = plan(run, 4, [20.0], alone=20.0, upload_bytes_s=1e7)
     round_s = 3200 + 40 + 900
     spare = 4 * (1e7 - 9e9 / round_s)
-    expected = host_work.join_seconds(run, mean_bytes=8e9, round_s=round_s, download_bytes_s=spare)
+    expected = host_work.join_seconds(
+        run, 4, mean_bytes=8e9, round_s=round_s, download_bytes_s=spare
+    )
     assert found.join_seconds == pytest.approx(expected)
 
 

@@ -38,7 +38,8 @@ def setting_of(kind: str, seed: int, folder: Path) -> Setting:
         setting = replace(_sharded(folder), shares_shards=seed % 2 == 1)
     else:
         setting = _base(folder, has_own_data=kind == "own data")
-    table = setting.run.settings(CollectiveSpec)
+    # Runs this short gain little from a group, whose members would otherwise become spares.
+    table = replace(setting.run.settings(CollectiveSpec), expected_peers=MEMBERS_MAX)
     table = {
         "reserve": replace(table, group_max=2),
         "lion": replace(table, method="lion", aggregate="mean"),

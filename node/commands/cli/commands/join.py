@@ -164,9 +164,9 @@ def _agreed(
             make_private_dir(folder)
             write_atomically(unconfirmed, b"")
         with screen.busy("Asking the members about the run"):
-            run = Launcher.current().preview(effective, screen)
+            run, state = Launcher.current().preview(effective, screen)
         describe = lending.checked_costs if run.run_id == choice.run_id else lending.later_costs
-        screen.say(*describe(run, effective, folder))
+        screen.say(*describe(run, state, effective, folder))
         settled = offer.settled(effective)
     except BaseException:
         if is_new:  # otherwise `murmura run` would resume a run that was never joined

@@ -32,6 +32,7 @@ from murmura.swarm.runtime.hosting.threads import disable_spinning
 
 if TYPE_CHECKING:
     from murmura.node.machine.host.screen import Screen
+    from murmura.node.stored.forecast.joining import RunState
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -56,7 +57,7 @@ class Launcher:
 
         return self.environ.get(RESTARTED, "") == str(last_run_of(effective.paths))
 
-    def preview(self, effective: EffectiveSettings, screen: Screen) -> RunSpec:
+    def preview(self, effective: EffectiveSettings, screen: Screen) -> tuple[RunSpec, RunState]:
         """Fetch the run of an invite without taking part in it. Raises NodeError."""
         from murmura.node.daemon.assembly.preview import preview
 

@@ -1,0 +1,123 @@
+"""With `moe.spares`, a new node stays out of a run that it would slow down, until the run needs it.
+
+A member reports its pace, and the new node forecasts the steps with its own link. A false report
+only makes that node wait, or join as it would without spares.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Annotated, Final
+
+import trio
+
+from murmura.moe.planning.info import MODE
+from murmura.moe.planning.timing import is_slowed_by_joiner
+from murmura.protocols.formats import plain
+from murmura.protocols.ids import PeerID
+from murmura.protocols.moe.settings import MoeSpec
+from murmura.protocols.records import run_key
+from murmura.protocols.schema import Natural, Range
+from murmura.swarm.mode import RunContext
+from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming
+from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.calls.link_test import link_test_wire, time_link
+from murmura.swarm.runtime.calls.rpc import Rpc
+
+log = logging.getLogger(__name__)
+
+_PROBE_BYTES: Final = 1 << 20
+_WAIT_S: Final = 1.0
+_ASK_S: Final = 10.0
+_RETEST_S: Final = 600.0
+_FOUNDER_S: Final = 30.0
+"""A founder that starts alone may still be loading for this long."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pace:
+    """A member's view of the run. The default is that of a run that takes any node."""
+
+    is_complete: bool = False
+    """Every expert has a host, this member trains, and steps remain."""
+    step: Natural = 0
+    samples_per_second: Annotated[float, Range(0.0, 1e9)] = 0.0
+    """This member's; 0 until it is measured."""
+
+
+PACE: Final = Rpc("pace", plain(Pace), plain(Pace), timeout_s=8.0)
+
+
+class Sparing:
+    """One node's side. `own` returns its pace as a member."""
+
+    def __init__(self, context: RunContext, own: Callable[[], Pace]) -> None:
+        self._context = context
+        self._spec = context.run.settings(MoeSpec)
+        self._own = own
+        self._upload_bytes_s = 0.0
+        self._tested_s = -math.inf
+        self.reported: Pace | None = None
+        """The members' pace, while this node is a spare."""
+        self.has_waited = False
+
+    def wire(self) -> dict[str, Endpoint]:
+        return PACE.serve(self._answer) | link_test_wire()
+
+    @PACE.handler
+    async def _answer(self, incoming: Incoming, request: Pace) -> Pace:
+        return self._own()
+
+    async def wait_until_needed(self, caller: Caller) -> None:
+        """Return at once if this node has taken part before, or is only to host experts."""
+        context = self._context
+        if not (self._spec.spares and context.options.train) or await context.checkpoints.scan():
+            return
+        until_s = trio.current_time() + _FOUNDER_S
+        try:
+            while pause_s := await self._pause_s(caller, until_s):  # noqa: ASYNC110 - polls
+                await trio.sleep(pause_s)
+        finally:
+            self.reported = None
+
+    async def _pause_s(self, caller: Caller, founder_until_s: float) -> float:
+        """Return when to ask again; 0 if this node is to join."""
+        context = self._context
+        records = await context.directory.look_up(run_key(context.run.run_id, MODE))
+        members = sorted({record.peer for record in records} - {context.me})
+        if not members and self.reported:
+            return _ASK_S
+        if len(members) < self._spec.nodes_to_start:
+            awaits_founder = (
+                self._spec.nodes_to_start == 1 and trio.current_time() < founder_until_s
+            )
+            return _WAIT_S if awaits_founder else 0.0
+        member = context.rng.choice(members)
+        try:
+            pace = await PACE.ask(caller, member, Pace())
+            if not pace.is_complete:
+                return 0.0
+            if not pace.samples_per_second:
+                return _WAIT_S
+            await self._test_link(caller, member)
+        except CALL_FAILURES as error:
+            log.info("a member has not reported its pace: peer=%s reason=%s", member, error)
+            return _ASK_S if self.reported else _WAIT_S
+        if not is_slowed_by_joiner(
+            context.run, len(members), pace.samples_per_second, self._upload_bytes_s
+        ):
+            return 0.0
+        if self.reported is None:
+            log.info("this node is a spare: calls to its experts would slow the run down")
+        self.reported = pace
+        self.has_waited = True
+        return _ASK_S
+
+    async def _test_link(self, caller: Caller, member: PeerID) -> None:
+        if trio.current_time() >= self._tested_s + _RETEST_S:
+            link = await time_link(caller, member, _PROBE_BYTES)
+            self._upload_bytes_s = min(link.upload_bytes_s, link.download_bytes_s)
+            self._tested_s = trio.current_time()
