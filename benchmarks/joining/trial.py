@@ -65,8 +65,9 @@ async def _scenario(folder: Path, job: Job, friends: Friends | None, world: Worl
         return _has_model("tuned")
 
     async with trio.open_nursery() as nursery:
-        for number in range(friends.count if friends else 0):
-            nursery.start_soon(_visit, world, f"friend{number + 1}", job, friends, invite)
+        if friends:
+            for number in range(friends.count):
+                nursery.start_soon(_visit, world, f"friend{number + 1}", job, friends, invite)
         await world.until(is_saved, _LIMIT_S)
         saved_s = trio.current_time()
         await world.until(lambda: not owner.is_running, _LIMIT_S)

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 if __name__ == "__main__" and sys.flags.hash_randomization:  # sets must have the same order
     os.execve(sys.executable, sys.orig_argv, os.environ | {"PYTHONHASHSEED": "0"})
@@ -24,11 +24,14 @@ from benchmarks.affinity import simulation_pool
 from benchmarks.week.checks.quality import compare_models, reference_of
 from benchmarks.week.exemptions import Exemption
 from benchmarks.week.findings import FAILURES, Findings
+from benchmarks.week.gaining import has_gaining_run, play_gaining
 from benchmarks.week.plans import MODES, plan_of, store, stored_seeds
 from benchmarks.week.week import play_events, play_week
 from murmura.node.machine.host.limits import processor
 from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.world.world import load_modules
+
+_COMPARED: Final = ("wrong_results", "slowed_by_joiners")
 
 
 def main() -> int:
@@ -45,12 +48,14 @@ def main() -> int:
     parser.add_argument(
         "--no-reference",
         action="store_true",
-        help="play no undisturbed runs, and omit wrong_results",
+        help="play no undisturbed runs, and omit wrong_results and slowed_by_joiners",
     )
     parser.add_argument("--jobs", type=int, default=usable_cores())
     options = parser.parse_args()
     if (seed := options.replay) is not None:
         failures = play_week(plan_of(seed), seed).failures
+        if has_gaining_run(seed) and not (failures or options.no_reference):
+            failures = play_gaining(seed, log_to=sys.stderr.fileno()).failures
         print(json.dumps({"seed": seed, "failures": list(failures.items())}))
         return 1 if failures else 0
     if options.logs:
@@ -83,7 +88,8 @@ def _play_all(
     with simulation_pool(jobs) as pool:
         kinds = sorted({plan_of(seed).kind for seed in seeds})
         references = {kind: pool.submit(reference_of, kind) for kind in kinds if compares}
-        for seed, findings in zip(seeds, pool.map(partial(_play, logs), seeds), strict=True):
+        weeks = pool.map(partial(_play, logs, compares), seeds)
+        for seed, findings in zip(seeds, weeks, strict=True):
             if compares:
                 compare_models(findings, references[plan_of(seed).kind].result())
             exemptions.update(findings.exemptions)
@@ -101,7 +107,7 @@ def _play_all(
         "seeds_per_mode": min(modes[mode] for mode in MODES),
         "team_seeds": modes["gossip"],
         "seat_seeds": sum(plan_of(seed).kind.endswith("seats") for seed in seeds),
-        **{kind: failures[kind] for kind in FAILURES if compares or kind != "wrong_results"},
+        **{kind: failures[kind] for kind in FAILURES if compares or kind not in _COMPARED},
         "events": dict(sorted(counts.items())),
         "exemptions": {each.name.lower(): exemptions[each] for each in Exemption},
         "failed_seeds": failed,
@@ -113,11 +119,16 @@ def _mode_of(seed: int) -> str:
     return MODES[seed % len(MODES)]
 
 
-def _play(logs: Path | None, seed: int) -> Findings:
+def _play(logs: Path | None, compares: bool, seed: int) -> Findings:
     """A week whose simulation crashes has not finished."""
     try:
         with open(logs / f"{seed}.log" if logs else os.devnull, "wb") as file:
-            return play_events(plan_of(seed), seed, log_to=file.fileno())
+            findings = play_events(plan_of(seed), seed, log_to=file.fileno())
+            if compares and has_gaining_run(seed):
+                gaining = play_gaining(seed, log_to=file.fileno())
+                findings.failures |= gaining.failures
+                findings.counts += gaining.counts
+            return findings
     except (AssertionError, EOFError) as error:
         return Findings({"unfinished": repr(error)[-600:]})
 

@@ -27,6 +27,7 @@ Failure = Literal[
     "honest_suspended",
     "failed_failovers",
     "wrong_results",
+    "slowed_by_joiners",
 ]
 FAILURES: Final = get_args(Failure)
 

@@ -1,5 +1,7 @@
 """One tuned model, exported as GGUF and as safetensors."""
 
+from pathlib import Path
+
 import torch
 
 from murmura.swarm.results.export.writing import describe, save_model
@@ -23,7 +25,7 @@ def export_both(base, *, dtype="", **options):
     return file, folder
 
 
-def write_mixture(folder, **config):
+def write_mixture(folder: Path, **config: object) -> Path:
     """Write a Qwen3-MoE whose experts are strong enough to decide its output."""
     base = write_family("smollm2", folder)
     dense = transformers.AutoConfig.from_pretrained(base).to_diff_dict()
