@@ -52,14 +52,14 @@ class Recut:
 class HasStages(Protocol):
     """A mode's table that a `Recut` can change."""
 
-    def with_layers(self, layers: tuple[int, ...]) -> Self: ...
+    def with_layers(self, layers: tuple[int, ...], *, is_fixed: bool) -> Self: ...
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Phase:
     """The settings from one amendment on. They are complete, so a member can skip earlier phases."""
 
-    ADDED: ClassVar[tuple[str, ...]] = ("cut",)
+    ADDED: ClassVar[tuple[str, ...]] = ("cut", "fixes_cut")
 
     steps: Annotated[int, Range(1, 1 << 62)]
     lr: Annotated[float, Range(1e-12, 1e12)]
@@ -73,6 +73,8 @@ class Phase:
     weights_bytes: Natural = 0
     cut: Recut | None = None
     """With None, the stages are the run file's."""
+    fixes_cut: bool = False
+    """The owner has chosen the number of stages, in a run that would otherwise recut itself."""
 
     def __post_init__(self) -> None:
         if (self.step or self.weights) and not (self.step and _SHA256.fullmatch(self.weights)):
@@ -96,6 +98,9 @@ class Phase:
             model = model.with_context(self.context)
         if self.step:
             start = StartSpec(run=str(run.run_id), step=self.step, sha256=self.weights)
+        table = run.table
+        if self.cut is not None:
+            table = table.with_layers(self.cut.layers, is_fixed=self.fixes_cut)
         lr_min = run.optimizer.lr_min * (self.lr / run.optimizer.lr)
         return replace(
             run,
@@ -104,7 +109,7 @@ class Phase:
             data=self.data or run.data,
             model=model,
             start=start,
-            table=run.table.with_layers(self.cut.layers) if self.cut else run.table,
+            table=table,
         )
 
 

@@ -59,6 +59,10 @@ class LedgerSettings:
     """The speeds for which the stages were cut (`matching`)."""
     copies: bool = False
     """Members keep copies of all stages, so a stage without a host can get a new one."""
+    hosts_wanted: int = 0
+    """The hosts that each stage gets before further members are spares; 0 in a run without spares."""
+    expected_hosts: frozenset[PeerID] = frozenset()
+    """The peers for which a recut has sized the stages."""
 
     @property
     def heartbeat_s(self) -> float:
@@ -240,6 +244,11 @@ class Admitted:
 
 
 @dataclass(frozen=True, slots=True)
+class BecameSpare:
+    """Host no stage from now on."""
+
+
+@dataclass(frozen=True, slots=True)
 class OfferState:
     """Peers have joined this stage: keep a snapshot of this step's state for them."""
 
@@ -280,6 +289,7 @@ Effect: TypeAlias = (
     | ApplyStep
     | DiscardGradient
     | Admitted
+    | BecameSpare
     | OfferState
     | Expelled
     | Learned

@@ -36,9 +36,9 @@ SPEED_MAX: Final = 1e6
 
 ReasonText = Annotated[str, Size(0, 200)]
 Stages = Annotated[tuple[Annotated[int, Range(0, 1023)], ...], Size(0, 1024)]
-"""The stages that fit a node's memory, the preferred one first; empty for any. Only in runs with `pipeline.layers`."""
+"""The stages that fit a node's memory, the preferred one first; empty for any. Only in runs with `pipeline.layers` or spares."""
 Flops = Annotated[float, Range(0.0, 1e21)]
-"""A node's benchmark result for `matching`; 0 if it has chosen its stage. Only in runs with `pipeline.speeds`."""
+"""A node's benchmark result for `matching`; 0 if it has chosen its stage. Only in runs with `pipeline.speeds` or spares."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +114,7 @@ class HeldState:
 class JoinWanted:
     """Non-member -> leader: let me host a stage. Repeated until a record admits this incarnation."""
 
-    ADDED: ClassVar[tuple[str, ...]] = ("fits", "flops")
+    ADDED: ClassVar[tuple[str, ...]] = ("fits", "flops", "insists")
 
     incarnation: Natural
     stage: Annotated[int, Range(0, 1023)] | None = None
@@ -122,6 +122,8 @@ class JoinWanted:
     holds: HeldState | None = None
     fits: Stages = ()
     flops: Flops = 0.0
+    insists: bool = False
+    """Its operator has chosen `stage`, so it is no spare even if that stage has its hosts."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,17 +1,20 @@
 """What a node reports about its speed and memory. The request of the service is empty.
 
-Reports cannot be verified. They decide only what `murmura status` shows, and what a recut proposes.
+Reports cannot be verified. They decide what `murmura status` shows, and which members host which
+layers. A false one can slow the run, as a slow host can.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Annotated, Final
+from typing import Annotated, ClassVar, Final
 
+from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.messages import Flops
 from murmura.protocols.pipeline.view import Member, View
-from murmura.protocols.schema import Range
+from murmura.protocols.schema import Range, Size
 from murmura.protocols.untrusted import decoder_of
 
 PERFORMANCE_SERVICE: Final = "performance"
@@ -20,6 +23,7 @@ SPEED_MAX: Final = 1e9
 
 Share = Annotated[float, Range(0.0, 1.0)]
 Layers = Annotated[int, Range(0, 1024)]
+Span = Annotated[tuple[Layers, ...], Size(2, 2)]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,7 +53,23 @@ class Timing:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Offer:
+    """What a member adds to its report in a run with spares. Zero stands for not measured."""
+
+    flops: Flops = 0.0
+    upload_bytes_s: Annotated[float, Range(0.0, 1e12)] = 0.0
+    insists: bool = False
+    """See `JoinWanted`."""
+    plans: Annotated[tuple[Recut, ...], Size(0, 2)] = ()
+    """From the leader: other hosts for the present stages, and other stages."""
+    prepared: Annotated[tuple[Span, ...], Size(0, 2)] = ()
+    """The start and stop of the planned layers whose base weights it has."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Performance:
+    ADDED: ClassVar[tuple[str, ...]] = ("offer",)
+
     stage: Annotated[int, Range(0, 1023)] | None = None
     """The stage whose complete state it has loaded."""
     capacity: Capacity | None = None
@@ -58,6 +78,7 @@ class Performance:
     """None until it has worked on a step."""
     is_loading: bool = False
     """It is making progress in downloading or building its stage."""
+    offer: Offer | None = None
 
 
 def loading_hosts(view: View, stages: int, reports: Mapping[PeerID, Performance]) -> list[Member]:

@@ -43,6 +43,8 @@ class PipelineSpec:
         "upload_mbit_s",
         "audits",
         "packed",
+        "spares",
+        "auto_recut",
     )
 
     stages: Annotated[int, Range(1, 1024)] = 3
@@ -73,14 +75,29 @@ class PipelineSpec:
     """Members recompute some microbatches of one another's stages, and undo the work of a faulty host. It needs copies."""
     packed: bool = False
     """The samples of a microbatch are joined, without padding and with their common beginning once. Not with rehearsal."""
+    spares: bool = False
+    """A node that no stage needs is a spare: it keeps copies, and replaces a lost or slower host. It becomes a replica
+    if the run then ends sooner, if it has `--stage`, or up to `replicas_to_start`. Otherwise every node hosts a stage."""
+    auto_recut: bool = False
+    """The owner's node changes the stages by itself, if that ends the run sooner or a lost host has no replacement.
+    It needs `spares`, adapters and the owner key. `murmura amend --recut --stages N` turns it off."""
 
     def link_bytes_per_s(self, limit: float | None) -> float | None:
         """Return a node's upload speed, if the run or the node's own limit states it."""
         return min(filter(None, (limit, self.upload_mbit_s * 1e6 / 8)), default=None)
 
-    def with_layers(self, layers: tuple[int, ...]) -> Self:
+    @property
+    def hosts_wanted(self) -> int:
+        """The hosts of each stage beyond which members are spares; 0 without spares.
+
+        A single stage has no copies, so only replicas protect it.
+        """
+        return self.replicas_to_start if self.spares and self.stages > 1 else 0
+
+    def with_layers(self, layers: tuple[int, ...], *, is_fixed: bool = False) -> Self:
         """Return the table after a recut."""
-        return replace(self, stages=len(layers), layers=layers, speeds=())
+        auto_recut = self.auto_recut and not is_fixed
+        return replace(self, stages=len(layers), layers=layers, speeds=(), auto_recut=auto_recut)
 
     def check_run(self, run: RunSpec) -> None:
         """Reject a model that cannot be split this way, and batches that do not divide into microbatches."""

@@ -2,6 +2,8 @@
 
 Rules:
   - Record n names the members that decide record n + 1. Any two quorums of one view share a member.
+  - A *spare* is a member without a stage. It votes only where the hosts are too few to survive a loss, so that idle
+    machines can disappear without ending the quorum.
   - A member is a peer *in one incarnation*: a node that restarted without its memory is a different member.
   - A set of microbatches is an int, with bit i for microbatch i. On the wire it is little-endian bytes.
 """
@@ -32,6 +34,9 @@ Index = Annotated[int, Range(0, INDEX_MAX)]
 """A record index or a step. The range lasts 34 years at one per second, and lease generations (`leases`) reserve 31 bits for it."""
 
 MEMBERS_MAX: Final = 16384
+SPARE: Final = 1024
+"""The `stage` of a spare."""
+_VOTERS_MIN: Final = 3
 BEGAN_MAX: Final = 8
 FORKS_MAX: Final = 8
 FORK_ABSENT_MAX: Final = 16
@@ -78,14 +83,18 @@ class Ballot:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A peer that hosts one stage and takes part in decisions."""
+    """A peer that hosts one stage or is a spare, and takes part in decisions."""
 
     peer: PeerID
     incarnation: Natural
     """Chosen at random when the node starts. It distinguishes a restarted node from its earlier process."""
-    stage: Annotated[int, Range(0, 1023)]
+    stage: Annotated[int, Range(0, SPARE)]
     since: Index
     """Index of the record that admitted or fenced it. What it counted before that record is void."""
+
+    @property
+    def is_spare(self) -> bool:
+        return self.stage == SPARE
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,15 +205,32 @@ class Record:
 class View:
     """The members after one record, with the lookups that decisions need."""
 
-    __slots__ = ("_by_peer", "_by_stage", "_fewest", "_newest", "members")
+    __slots__ = (
+        "_by_peer",
+        "_by_stage",
+        "_fewest",
+        "_newest",
+        "_senior",
+        "hosts",
+        "members",
+        "voters",
+    )
 
     def __init__(self, members: Iterable[Member]) -> None:
         self.members = tuple(members)
         self._by_peer = {member.peer: member for member in self.members}
         self._by_stage: dict[int, list[Member]] = {}
-        for member in self.members:
+        self.hosts = tuple(member for member in self.members if not member.is_spare)
+        spares = sorted((m for m in self.members if m.is_spare), key=lambda m: (m.since, m.peer))
+        voting = (*self.hosts, *spares[: max(0, _VOTERS_MIN - len(self.hosts))])
+        self.voters = frozenset(member.peer for member in voting)
+        for member in self.hosts:
             self._by_stage.setdefault(member.stage, []).append(member)
         self._fewest = min((len(replicas) for replicas in self._by_stage.values()), default=0)
+        self._senior = {
+            stage: min(members, key=lambda member: member.since)
+            for stage, members in self._by_stage.items()
+        }
         self._newest = {
             stage: max(member.since for member in members)
             for stage, members in self._by_stage.items()
@@ -226,6 +252,10 @@ class View:
         """Members of one stage, sorted by PeerID."""
         return self._by_stage.get(stage, [])
 
+    def senior(self, stage: int) -> Member | None:
+        """The member that has hosted a stage for longest."""
+        return self._senior.get(stage)
+
     def joiners(self, stage: int, index: int) -> list[PeerID]:
         """Members of one stage that record `index` admitted or fenced."""
         if self._newest.get(stage, -1) < index:
@@ -245,14 +275,14 @@ class View:
         return f"peers for stages {bare}" if bare else "more replicas before the first step"
 
     def is_quorum(self, peers: Collection[PeerID]) -> bool:
-        """Return whether `peers` are a quorum: more than half of the members, or half including the smallest PeerID.
+        """Return whether `peers` are a quorum: more than half of the voters, or half including the smallest PeerID.
 
         Two such sets always share a member: two majorities overlap, and of two halves only one has the smallest.
         """
-        present = len(self._by_peer.keys() & peers)
-        if present * 2 != len(self.members):
-            return present * 2 > len(self.members)
-        return present > 0 and min(self._by_peer) in peers
+        present = len(self.voters.intersection(peers))
+        if present * 2 != len(self.voters):
+            return present * 2 > len(self.voters)
+        return present > 0 and min(self.voters) in peers
 
 
 def coverage_problem(record: Record, view: View, *, microbatches: int, stages: int) -> str | None:
@@ -262,8 +292,8 @@ def coverage_problem(record: Record, view: View, *, microbatches: int, stages: i
     seen: set[PeerID] = set()
     for tally in record.tallies:
         member = view.find(tally.peer)
-        if member is None or tally.peer in seen:
-            return f"peer {tally.peer} is not a member, or is listed twice"
+        if member is None or member.is_spare or tally.peer in seen:
+            return f"peer {tally.peer} is not a member with a stage, or is listed twice"
         seen.add(tally.peer)
         counted = unpack_ids(tally.counted)
         if counted & covered[member.stage]:
@@ -298,7 +328,7 @@ def shape_problem(record: Record, *, stages: int) -> str | None:
         if previous is not None and member.peer <= previous:
             return "the members are not sorted, or one is listed twice"
         previous = member.peer
-        if member.stage >= stages:
+        if member.stage >= stages and not member.is_spare:
             return f"there is no stage {member.stage}"
         if member.since > record.index:
             return f"peer {member.peer} is admitted by a future record"

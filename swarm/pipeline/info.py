@@ -12,8 +12,9 @@ from murmura.protocols.status.pipeline import HandoverStatus, PipelineSection
 from murmura.swarm.inputs.kinds.models.registry import model_kind
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, NodeOptions, UnusedSettings
 from murmura.swarm.pipeline.planning.defaults import DEFAULT_TABLE, prepare_failover
+from murmura.swarm.pipeline.planning.estimating import estimate
 from murmura.swarm.pipeline.planning.forecast import forecast
-from murmura.swarm.pipeline.planning.timing import estimate, stage_costs
+from murmura.swarm.pipeline.planning.timing import stage_costs
 from murmura.swarm.pipeline.recovery.journal import stored_record
 from murmura.swarm.pipeline.recovery.stored_evidence import judged, read_evidence
 from murmura.swarm.runtime.units import Unit
@@ -98,6 +99,8 @@ def _unused_settings(run: RunSpec) -> UnusedSettings:
         yield "pipeline", ("activations",), "with one stage"
     if not spec.copies:
         yield "pipeline", ("audits",), "without copies"
+    if not (run.settings(PipelineSpec).spares and run.model.lora):
+        yield "pipeline", ("auto_recut",), "without spares and adapters"
 
 
 def _per_stage(column: str, text: str) -> Metric:

@@ -34,7 +34,7 @@ def handover_problem(peer: PipelinePeer, copying: Copying | None) -> str:
         return "this node is leaving already"
     if ledger.member is None or ledger.record is None:
         return "this node has not rejoined the run yet"
-    if ledger.record.step == peer.settings.first_step:
+    if ledger.record.step == peer.settings.first_step or ledger.is_spare:
         return ""
     if peer.state.complete is None:
         return "this node has not loaded its stage yet"
@@ -88,8 +88,8 @@ async def _unhosted_weights(context: RunContext, peer: PipelinePeer, monitor: Mo
     ledger = peer.ledger
     reports = await monitor.ask(set(ledger.view) - {peer.me})
     safe = {report.stage for report in reports.values()}
-    if ledger.member and ledger.record and ledger.record.step > peer.settings.first_step:
-        safe.add(ledger.member.stage)  # this node stays until a replica has it
+    if ledger.stage is not None and ledger.record and ledger.record.step > peer.settings.first_step:
+        safe.add(ledger.stage)  # this node stays until a replica has it
     return [weights_text(stage) for stage in sorted(await stages_on_disk(context) - safe)]
 
 
@@ -124,7 +124,7 @@ async def leave(
             await left.wait()
         return handover
     record = peer.ledger.record
-    if record is None or record.step == peer.settings.first_step:
+    if record is None or record.step == peer.settings.first_step or member.is_spare:
         return None
     replicas = (m.peer for m in record.view.replicas(member.stage) if m.peer != peer.me)
     return Handover(member.stage, record.step, tuple(replicas))

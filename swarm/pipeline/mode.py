@@ -62,10 +62,11 @@ from murmura.swarm.pipeline.leaving import leave, leave_for_good
 from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.peer_status import hosting_status, membership_status
+from murmura.swarm.pipeline.planning.machines import capacity_of
 from murmura.swarm.pipeline.planning.measure import rating
-from murmura.swarm.pipeline.planning.recut import capacity_of
 from murmura.swarm.pipeline.planning.sizing import checkpoint_bytes, placement_of, wanted_stage
 from murmura.swarm.pipeline.planning.step_times import StepTimes
+from murmura.swarm.pipeline.rearranging import Rearranging
 from murmura.swarm.pipeline.recovery.forcing import Forcing, lacks_quorum
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, Journal
 from murmura.swarm.pipeline.recovery.merging import HistoryEndsError
@@ -132,6 +133,7 @@ class PipelineMode:
         self._resources: Resources | None = None
         self._generation: Generation | None = None
         self._monitor: Monitor | None = None
+        self._rearranging: Rearranging | None = None
         self._recutter: StageRecutter | None = None
         self._samples = Samples(lambda: self._complete and self._score.pending)
         self._presence = Presence(
@@ -186,6 +188,8 @@ class PipelineMode:
         self._resuming = Resuming(context, self._steps_lately, self._audit_store)
         self._copying: Copying | None = None
         table = context.run.settings(PipelineSpec)
+        self._insists = table.hosts_wanted > 0 and context.options.stage is not None
+        self._flops = 0.0
         self._uploads = Uploads(table.link_bytes_per_s(context.rates.upload_bytes_per_s))
         self._handing_over = trio.CancelScope()
         self._forcing = Forcing(context.run.deadlines.failover_s)
@@ -205,6 +209,7 @@ class PipelineMode:
             **wire,
             **copies,
             **(self._auditing.endpoints if self._auditing is not None else {}),
+            **(self._rearranging.endpoints if self._rearranging is not None else {}),
             STATE_SERVICE: self._recutter.beside(wire[STATE_SERVICE]),
             GENERATE_SERVICE: self._generation.endpoint,
             PERFORMANCE_SERVICE: self._monitor.endpoint,
@@ -232,13 +237,15 @@ class PipelineMode:
         if has_checkpoint and node_options.stage is None and self._resuming.stage is not None:
             wanted = self._resuming.stage  # its disk may have that stage's newest state
         stage, fits = placement_of(self._run, wanted, context.fitting_stages, context.rng)
+        self._flops = await rating(self._run, stage, resources.compute)
         options = PeerOptions(
             founder=founder and not self._begun,  # a restarted service rejoins its own run
             observer=not node_options.host,
             restart=restart,
             stage=stage,
             fits=fits,
-            flops=await rating(self._run, stage, resources.compute),
+            flops=self._flops if stage is None else 0.0,
+            insists=self._insists,
             folder=context.folder,
             initial=self._initial_state(resources),
             given_up=self._given_up,
@@ -295,7 +302,7 @@ class PipelineMode:
             finally:
                 self._handing_over.cancel()
                 self._note_end(peer)
-                self._monitor = self._recutter = self._auditing = None
+                self._monitor = self._rearranging = self._recutter = self._auditing = None
                 self._peer = self._resources = self._generation = self._copying = None
 
     def _start_monitoring(
@@ -309,8 +316,14 @@ class PipelineMode:
             return is_building or context.is_downloading()
 
         capacity = capacity_of(self._run, context.can_hold) if context.options.host else None
-        self._monitor = Monitor(peer, resources.caller, self._holders, capacity, is_advancing)
-        self._recutter = StageRecutter(context, peer, self._monitor, resources)
+        self._rearranging = rearranging = Rearranging(
+            context, peer, resources.caller, flops=self._flops, insists=self._insists
+        )
+        self._monitor = Monitor(
+            peer, resources.caller, self._holders, capacity, is_advancing, rearranging
+        )
+        self._recutter = StageRecutter(context, peer, self._monitor, rearranging, resources)
+        nursery.start_soon(rearranging.run)
         nursery.start_soon(self._monitor.run)
         nursery.start_soon(self._recutter.run)
 
@@ -477,6 +490,7 @@ class PipelineMode:
             **copies,
             **audits,
             **stages,
+            "another_machine_saves": self._rearranging and self._rearranging.another_machine_saves,
             **hosting_status(peer, self._resources.compute),
         }
 
@@ -569,8 +583,8 @@ class PipelineMode:
             if self._lost_stages:
                 holder = f"a replacement, or {holder}"
             why = f"{why}; {holder}" if why else holder
-        if why is None and ledger.member is not None and not ledger.synced:
-            why = f"the state of stage {ledger.member.stage}, from a member that has it"
+        if why is None and ledger.stage is not None and not ledger.synced:
+            why = f"the state of stage {ledger.stage}, from a member that has it"
         if why is None and self._waits_to_begin(ledger):
             why = ledger.view.shortage(self._spec.stages)
         if ledger.lacks_majority:
@@ -701,7 +715,7 @@ class PipelineMode:
         if self._audits is not None and self._audits.core.is_suspended(self._context.me):
             return "suspended"
         if (member := self._peer.ledger.member) is not None:
-            return f"stage {member.stage}"
+            return "spare" if member.is_spare else f"stage {member.stage}"
         return "joins" if self._context.options.host else "trains"
 
     @property
@@ -860,6 +874,8 @@ class PipelineMode:
         self._last_step = self._held_out = None
 
     def _is_sample_due(self, record: Record) -> bool:
+        if self._peer is not None and self._peer.ledger.is_spare:
+            return False  # the hosts would compute it
         every = self._run.training.evaluate_every
         if self._run.teaches_facts:
             return bool(every) and record.step % every == 0

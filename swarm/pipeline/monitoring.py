@@ -24,10 +24,10 @@ from murmura.protocols.pipeline.performance import (
 from murmura.protocols.pipeline.recovery.holders import Holders
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import Member, Record
+from murmura.protocols.schema import encode_for_peers
 from murmura.protocols.status.pipeline import (
     BottleneckRow,
     CopiesSummary,
-    RecutAdvice,
     StageHostRow,
     StageRow,
     StagesStatus,
@@ -37,11 +37,10 @@ from murmura.swarm.pipeline.planning.bottleneck import (
     Bottleneck,
     bottleneck_of,
     busy_share,
-    can_recut,
     missing_host,
 )
-from murmura.swarm.pipeline.planning.recut import paying_cut
 from murmura.swarm.pipeline.planning.timing import stage_costs
+from murmura.swarm.pipeline.rearranging import Rearranging
 from murmura.swarm.pipeline.stage.throughput import StepMeter
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 from murmura.swarm.runtime.calls import Caller, Incoming
@@ -55,7 +54,7 @@ _LOADING_POLL_S: Final = 10.0
 PERFORMANCE: Final = Rpc(
     PERFORMANCE_SERVICE,
     EMPTY,
-    Format(performance_untrusted),
+    Format(performance_untrusted, encode_for_peers),
     timeout_s=15.0,
     limits=Limits(header_bytes_max=1024, body_bytes_max=0, tensors_max=0),
 )
@@ -76,6 +75,7 @@ class Monitor:
         holders: Holders,
         capacity: Capacity | None,
         is_advancing: Callable[[], bool],
+        rearranging: Rearranging,
     ) -> None:
         self.endpoint = PERFORMANCE.endpoint(self._answer)
         self._peer = peer
@@ -84,14 +84,19 @@ class Monitor:
         self._holders = holders
         self._capacity = capacity
         self._is_advancing = is_advancing
+        self._rearranging = rearranging
         self._loading: list[Member] = []
         self._costs = stage_costs(self._run)
         self._meter = StepMeter()
         self._reports: dict[PeerID, Performance] = {}
-        self._suggestion: RecutAdvice | None = None
         self._changed = trio.Event()
 
     # --- reports ---
+
+    @property
+    def step_s(self) -> float:
+        """The recent duration of a step; 0 if it is unknown."""
+        return self._meter.step_s or 0.0
 
     def learned(self, record: Record) -> None:
         if record.commits_step:
@@ -112,12 +117,13 @@ class Monitor:
                 await self._changed.wait()
             self._changed = trio.Event()
             await trio.sleep(_SPREAD_S)
-            members = list(self._peer.ledger.view)[:_ASKED_MAX]
+            hosts_first = sorted(self._peer.ledger.view.members, key=lambda m: m.is_spare)
+            members = [member.peer for member in hosts_first[:_ASKED_MAX]]
             fresh = await self.ask(members)
             self._loading = loading_hosts(self._peer.ledger.view, len(self._costs), fresh)
             reports = self._reports | fresh
             self._reports = {peer: reports[peer] for peer in members if peer in reports}
-            self._suggestion = self._suggest()
+            await self._rearranging.review(self._reports, self.step_s)
             await trio.sleep(_REST_S_PER_MEMBER * len(members))
 
     def _is_any_unready(self) -> bool:
@@ -127,7 +133,7 @@ class Monitor:
         is_starting = record.step == self._run.first_step
         return any(
             self._reports[m.peer].stage != m.stage if m.peer in self._reports else is_starting
-            for m in record.members
+            for m in record.view.hosts
         )
 
     async def ask(self, peers: Collection[PeerID]) -> dict[PeerID, Performance]:
@@ -141,28 +147,12 @@ class Monitor:
 
     def _own(self) -> Performance:
         capacity = None if self._peer.draining else self._capacity
-        report = Performance(capacity=capacity, timing=self._meter.timing)
+        report = Performance(
+            capacity=capacity, timing=self._meter.timing, offer=self._rearranging.offer
+        )
         if (hosted := self._peer.state.complete) is not None:
             return replace(report, stage=hosted.stage)
         return replace(report, is_loading=self._is_advancing())
-
-    def _suggest(self) -> RecutAdvice | None:
-        record = self._peer.ledger.record
-        step_s = self._meter.step_s
-        if not (can_recut(self._run) and record and step_s):
-            return None
-        if len(self._reports) < len(record.members):
-            return None
-        steps_left = self._run.training.steps - record.step
-        found = paying_cut(self._run, self._reports, step_s=step_s, steps_left=steps_left)
-        if found is None:
-            return None
-        cut, speedup = found
-        text = (
-            f"stages of {' + '.join(map(str, cut.layers))} layers would be about {speedup:.1f}x as"
-            " fast; the owner can apply that with `murmura amend --recut`"
-        )
-        return {"layers": list(cut.layers), "speedup": round(speedup, 2), "text": text}
 
     # --- status ---
 
@@ -187,14 +177,16 @@ class Monitor:
         missing = limit = None
         if ledger.record.step < self._run.training.steps:
             missing = self._missing(ledger.record, silent)
-            limit = missing or bottleneck_of(self._run, timings)
+            limit = missing or bottleneck_of(
+                self._run, timings, self._rearranging.another_machine_saves
+            )
         return {
             "stages": [
                 self._stage_row(stage, peers, timings[stage], copies)
                 for stage, peers in enumerate(hosts)
             ],
             "bottleneck": _bottleneck_row(limit) if limit else None,
-            "recut": self._suggestion if limit and not missing else None,
+            "recut": self._rearranging.advice if limit and not missing else None,
         }
 
     def _missing(self, record: Record, silent: Collection[PeerID]) -> Bottleneck | None:

@@ -29,6 +29,7 @@ from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.events import (
     Admitted,
     ApplyStep,
+    BecameSpare,
     DiscardGradient,
     Effect,
     Event,
@@ -68,7 +69,7 @@ from murmura.protocols.pipeline.routing.trainer_events import (
     TrainerEvent,
     TrainerTick,
 )
-from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Member, Record
 from murmura.protocols.ports import VerifySignature
@@ -146,6 +147,8 @@ def ledger_settings(run: RunSpec) -> LedgerSettings:
         rebalance_s=pipeline.rebalance_s,
         copies=pipeline.copies,
         speeds=pipeline.speeds,
+        hosts_wanted=run.settings(PipelineSpec).hosts_wanted,
+        expected_hosts=frozenset(peer for hosts in run.recut_hosts for peer in hosts),
     )
 
 
@@ -159,7 +162,7 @@ class PipelinePeer:
       in_flight: The number of concurrent microbatches of this node's trainer.
       initial: The initial state of a run that starts from another run's checkpoint.
       given_up: The history that this node has abandoned in order to join another.
-      fits, flops: See `PeerOptions`.
+      fits, flops, insists: See `PeerOptions`.
       folder: See `PeerOptions`.
       sign: Signs the leases that this node assigns as the leader.
     """
@@ -186,6 +189,7 @@ class PipelinePeer:
         given_up: HistoryEndsError | None = None,
         fits: tuple[int, ...] = (),
         flops: float = 0.0,
+        insists: bool = False,
         folder: Path | None = None,
     ) -> None:
         self.run_spec = run
@@ -207,6 +211,7 @@ class PipelinePeer:
         self._wanted_stage = fits[0] if founder and fits and stage is None else stage
         self._fits = fits
         self._flops = flops
+        self._insists = insists
         self._caller = caller
         self._guard = guard
         self._compute = compute
@@ -410,6 +415,9 @@ class PipelinePeer:
             case Admitted():
                 log.info("admitted: stage=%d step=%d", effect.stage, effect.record.step)
                 self.state.admitted(effect)
+            case BecameSpare():
+                log.info("this node is a spare: no stage needs it now")
+                self.state.release()
             case OfferState():
                 self.state.offer(effect.step)
             case Expelled():
@@ -635,6 +643,7 @@ class PipelinePeer:
             stage=self._founding_stage if self._founder else self._wanted_stage,
             fits=self._fits,
             flops=self._flops,
+            insists=self._insists,
             holds=holds,
             begins_with=begins_with,
             now_s=trio.current_time(),

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from murmura.protocols.status.pipeline import HostingStatus, MembershipStatus
+from murmura.protocols.pipeline.view import Member, View
+from murmura.protocols.status.pipeline import HostingStatus, MembershipStatus, StageMemberRow
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.runtime.hosting.compute import ComputeThread
 
@@ -10,7 +11,7 @@ from murmura.swarm.runtime.hosting.compute import ComputeThread
 def membership_status(peer: PipelinePeer) -> MembershipStatus:
     ledger = peer.ledger
     return {
-        "stage": ledger.member.stage if ledger.member is not None else None,
+        "stage": ledger.stage,
         "member": ledger.member is not None,
         "synced": ledger.synced,
         "index": ledger.record.index if ledger.record is not None else None,
@@ -18,9 +19,7 @@ def membership_status(peer: PipelinePeer) -> MembershipStatus:
         "leading": ledger.lead is not None,
         "asked_to_stay": ledger.leaving and ledger.asked_to_stay,
         "members_by_stage": [len(ledger.view.replicas(s)) for s in range(peer.settings.stages)],
-        "members": [
-            {"peer_id": str(member.peer), "stage": member.stage} for member in ledger.view.members
-        ],
+        "members": [_member_row(member, ledger.view) for member in ledger.view.members],
         "training": not (peer.trainer.paused or peer.trainer.halted),
         "microbatches_in_flight": sum(
             1 for route in peer.trainer.routes.values() if not route.finished
@@ -31,6 +30,15 @@ def membership_status(peer: PipelinePeer) -> MembershipStatus:
         "state_fetched_bytes": peer.state.fetched_bytes,
         "state_fetch_seconds": peer.state.fetch_seconds,
     }
+
+
+def _member_row(member: Member, view: View) -> StageMemberRow:
+    if member.is_spare:
+        return {"peer_id": str(member.peer), "stage": None, "role": "spare"}
+    role = f"stage {member.stage}"
+    if member != view.senior(member.stage):
+        role = f"replica of {role}"
+    return {"peer_id": str(member.peer), "stage": member.stage, "role": role}
 
 
 def hosting_status(peer: PipelinePeer, compute: ComputeThread) -> HostingStatus:

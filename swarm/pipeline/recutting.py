@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import logging
 import shutil
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -30,7 +31,9 @@ from murmura.swarm.pipeline.copies.stored import (
 from murmura.swarm.pipeline.export import best_parameters
 from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.peer import PipelinePeer
-from murmura.swarm.pipeline.planning.recut import best_cut, present_cut
+from murmura.swarm.pipeline.planning.arranging import Arranger, recuts_itself
+from murmura.swarm.pipeline.planning.machines import machines_of, present_cut
+from murmura.swarm.pipeline.rearranging import Rearranging
 from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 from murmura.swarm.results.export.single_file import write_tensors
@@ -56,6 +59,8 @@ log = logging.getLogger(__name__)
 
 _PREFIX: Final = "portable/"
 """Of a stage's name in the `state` service."""
+_MISSING_HOST_S: Final = 600.0
+"""A run that recuts itself waits this long for a stage's host, or for a replacement."""
 
 
 async def adopt_recut_best(context: RunContext) -> None:
@@ -76,12 +81,20 @@ class StageRecutter:
     """Implements `swarm.runtime.recutting.Recutter` for one peer."""
 
     def __init__(
-        self, context: RunContext, peer: PipelinePeer, monitor: Monitor, resources: Resources
+        self,
+        context: RunContext,
+        peer: PipelinePeer,
+        monitor: Monitor,
+        rearranging: Rearranging,
+        resources: Resources,
     ) -> None:
         self._context = context
         self._run = context.run
         self._peer = peer
         self._monitor = monitor
+        self._rearranging = rearranging
+        self._staffed_s = trio.current_time()
+        """When this node last saw no reason to give up on a stage's host."""
         self._resources = resources
         self._hold = trio.CancelScope()
         self._snapshots = Snapshots(
@@ -137,24 +150,43 @@ class StageRecutter:
 
     # --- on the owner's node ---
 
+    def is_due(self) -> bool:
+        ledger = self._peer.ledger
+        now_s = trio.current_time()
+        is_training = self._run.first_step < self._step < self._run.training.steps
+        is_in_run = ledger.member is not None and not (ledger.lacks_majority or ledger.leaving)
+        is_free = not (ledger.held or self._peer.trainer.halted)
+        may_recut = recuts_itself(self._run) and is_training and is_in_run and is_free
+        if not may_recut or ledger.view.staffed(self._peer.settings.stages):
+            self._staffed_s = now_s
+            return may_recut and self._rearranging.prepared_recut is not None
+        return len(ledger.view) > 1 and now_s >= self._staffed_s + _MISSING_HOST_S
+
     async def propose(self, stages: int) -> Recut:
         reports = await self._candidates()
+        machines = machines_of(self._run, reports, self._monitor.step_s)
+        arranger = Arranger(self._run, machines, self._run.training.steps - self._step)
+        cut = None if stages else self._rearranging.prepared_recut
         try:
-            cut = best_cut(self._run, reports, stages)
+            if cut is None or not {m.peer for m in machines}.issuperset(chain(*cut.hosts)):
+                cut = await trio.to_thread.run_sync(arranger.best_cut, stages)
             check = model_kind(self._run.model).check_stages
             await trio.to_thread.run_sync(check, self._run.data, len(cut.layers), cut.layers)
             await self._check_base_weights(reports)
         except (ValueError, DataError) as error:
             raise NotReadyError(str(error)) from error
-        placed = {peer: reports[peer] for hosts in cut.hosts for peer in hosts}
-        if cut == present_cut(self._run, placed):
+        placed = set(chain(*cut.hosts))
+        if cut == present_cut(self._run, (m for m in machines if m.peer in placed)):
             raise NotReadyError("its stages suit the members already")
         return cut
+
+    def _present_hosts(self, reports: Mapping[PeerID, Performance]) -> Sequence[Sequence[PeerID]]:
+        return present_cut(self._run, machines_of(self._run, reports)).hosts
 
     async def _check_base_weights(self, reports: Mapping[PeerID, Performance]) -> None:
         """Copies hold only the adapters of a stage whose host is absent."""
         can_fetch = self._context.can_fetch_weights
-        for stage, hosts in enumerate(present_cut(self._run, reports).hosts):
+        for stage, hosts in enumerate(self._present_hosts(reports)):
             if not hosts and can_fetch and not await can_fetch(stage_cut(self._run, stage)):
                 raise NotReadyError(
                     f"no running member has the base weights of stage {stage}: start one that has"
@@ -165,7 +197,7 @@ class StageRecutter:
     async def _candidates(self) -> dict[PeerID, Performance]:
         """A run that lacks a stage may be unable to admit peers, so then all connected ones count."""
         reports = await self._member_reports()
-        if not all(present_cut(self._run, reports).hosts):
+        if not all(self._present_hosts(reports)):
             connected = await self._context.host.peers()
             others = [p for p in connected if p not in reports and not self._context.excludes(p)]
             reports |= await self._monitor.ask(others)

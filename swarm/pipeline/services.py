@@ -58,6 +58,8 @@ class PeerOptions:
     """The stages that this node can hold, the preferred one first; empty for any."""
     flops: float = 0.0
     """This node's benchmark result, if the leader may choose its stage by speed."""
+    insists: bool = False
+    """Host `stage` even where other nodes would be spares."""
     folder: Path | None = None
     """For large temporary files; with None they stay in memory."""
 
@@ -97,6 +99,7 @@ async def open_peer(
             given_up=options.given_up,
             fits=options.fits,
             flops=options.flops,
+            insists=options.insists,
             folder=options.folder,
         )
         guard.allow_body(limits_of(run).body_bytes_max)

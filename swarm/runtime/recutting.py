@@ -29,6 +29,10 @@ class Recutter(Protocol):
         """Commit no further step for this long. Return whether none is being committed or applied."""
         ...
 
+    def is_due(self) -> bool:
+        """Return whether the owner's node should recut the run without being asked. Poll it."""
+        ...
+
     async def propose(self, stages: int) -> Recut:
         """Return the cut for the present members; 0 chooses the stages. Raises NotReadyError."""
         ...

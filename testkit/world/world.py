@@ -144,8 +144,14 @@ def _enter(folder: Path) -> None:
     for name, value in _SMALL_SCALE.items():
         mock.patch(name, value).start()
     mock.patch.object(cpu_speed, "core_flops", return_value=_CORE_FLOPS).start()
+    mock.patch("murmura.swarm.pipeline.planning.measure._matmul_flops", _simulated_flops).start()
     # All nodes share this process's descriptors, and counting them for each status is slow.
     mock.patch.object(node_status, "descriptors_open", return_value=0).start()
+
+
+def _simulated_flops(device: str) -> float:
+    process = CURRENT.get()
+    return _CORE_FLOPS / ((process and process.layer_s) or 1.0)
 
 
 def _describe(node: Node) -> str:

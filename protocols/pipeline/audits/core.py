@@ -181,7 +181,8 @@ class Audits:
     def auditors(self) -> Auditors:
         reports = {peer: report for peer, (_, report) in self._heard.items()}
         reports[self._me] = self.report
-        return Auditors(self.situation.record.view, reports, self.situation.weights)
+        situation = self.situation
+        return Auditors(situation.record.view, reports, situation.weights, self._settings.steps - 1)
 
     def is_suspended(self, peer: PeerID) -> bool:
         return any(each.subject.host == peer for each in self.suspensions)

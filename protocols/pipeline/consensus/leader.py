@@ -15,6 +15,7 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 from typing import Final, TypeAlias
 
 from murmura.protocols.core import Blame, Send
@@ -22,6 +23,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.events import Effect, LedgerSettings
 from murmura.protocols.pipeline.members.failure_detector import FailureDetector
 from murmura.protocols.pipeline.members.membership import Membership
+from murmura.protocols.pipeline.members.placement import HostPlan
 from murmura.protocols.pipeline.messages import (
     Accept,
     Accepted,
@@ -107,6 +109,8 @@ class Leader:
         self._accepted: set[PeerID] = set()
         self._decided: Record | None = None
         self._assign_from_s = 0.0
+        self._host_trained_s = -math.inf
+        """When a host's trainer last held or requested work."""
         self._changed_at_s = -math.inf
         self._holds_back = self._urgent = False
         """Whether a membership change is being batched, and whether a lost member shortens that wait."""
@@ -165,7 +169,7 @@ class Leader:
         collects = not record.commits_step and len(view) >= _MANY_MEMBERS
         self._changed_at_s = now_s if collects else -math.inf
         self.phase = Phase.ASSIGNING
-        self._reducers = Reducers(self.me, view, stages=self.settings.stages)
+        self._reducers = Reducers(self.me, View(view.hosts), stages=self.settings.stages)
         self._accepted = set()
         self._proposal = None
         self.heard_too_few = False
@@ -237,6 +241,10 @@ class Leader:
         self._members.distrust(now_s, peer)
         return self._review(now_s)
 
+    def follow(self, plan: HostPlan | None) -> None:
+        """Move members at the ends of the coming steps, until the plan is met or replaced."""
+        self._members.plan = plan
+
     def _forget_trainer(self, trainer: PeerID) -> None:
         self.leases.expire(trainer)
         self._trainers.forget(trainer)
@@ -284,7 +292,7 @@ class Leader:
         if self.phase is Phase.PROPOSING:
             return f"accepts from {len(self._view) - len(self._accepted)} members"
         if self.phase is Phase.REDUCING:
-            return f"{len(self._view) - len(self._reducers.done)} members to reduce"
+            return f"{len(self._view.hosts) - len(self._reducers.done)} members to reduce"
         if not self._view.staffed(self.settings.stages, self._replicas_needed()):
             return self._view.shortage(self.settings.stages)
         lost = self.lost_stages()
@@ -325,7 +333,8 @@ class Leader:
         known = self.settings.microbatches + self.settings.evaluation_microbatches
         holding = unpack_ids(wanted.holding) & ((1 << known) - 1)
         lost = self.leases.renew(now_s, trainer, holding, wanted.seen)
-        ids, generation, fresh = self._assign_to(now_s, trainer, wanted.slots)
+        slots = 0 if self._leaves_work_to_hosts(now_s, trainer, wanted) else wanted.slots
+        ids, generation, fresh = self._assign_to(now_s, trainer, slots)
         if not (ids or lost):
             return []
         lease = Lease(
@@ -338,6 +347,15 @@ class Leader:
             () if fresh else self._members.coverage.holders(ids & self._members.full),
         )
         return [Send(trainer, lease)]
+
+    def _leaves_work_to_hosts(self, now_s: float, trainer: PeerID, wanted: WorkWanted) -> bool:
+        """A spare's link would delay its microbatches, so it trains only if no host can."""
+        if (member := self._view.find(trainer)) is None:
+            return False
+        if not member.is_spare and (wanted.slots or wanted.holding):
+            self._host_trained_s = now_s
+        patience_s = 2 * self.settings.calm_pace * self.settings.heartbeat_s
+        return member.is_spare and now_s < self._host_trained_s + patience_s
 
     def _assign_to(self, now_s: float, trainer: PeerID, slots: int) -> tuple[int, int, bool]:
         """Lease microbatches to a trainer, or none if the step is not open for work."""
@@ -366,6 +384,8 @@ class Leader:
         if report.step != self._record.step + 1:
             knows = report.index == self._record.index
             return [Blame(peer, "reported a step that does not match its record")] if knows else []
+        if member.is_spare:
+            report = replace(report, counted=b"", synced=False, broken=False)
         counted = unpack_ids(report.counted)
         if counted & ~self._members.full:
             return [Blame(peer, "counted microbatches that the step does not have")]
@@ -443,6 +463,7 @@ class Leader:
             return []
         self.heard_too_few = False
         if self.phase is Phase.REDUCING:
+            gone = {peer for peer in gone if self._is_host(peer)}  # no all-reduce waits for a spare
             removed = gone if self._members.can_staff_without(gone) else set()
             if self._reducers.all_but(removed):
                 return self._conclude(now_s, removed)
@@ -458,11 +479,15 @@ class Leader:
                 # Other joins and departures happen with the step's record, or right after it.
                 return self._start_reduce(now_s)
             let_go = self._members.leaving_now(gone)
-            moved = self._members.to_move(gone | let_go, replicas=self._replicas_needed())
+            moved = self._members.to_move(now_s, gone | let_go, replicas=self._replicas_needed())
             joining = bool(self._members.joiners)
         if gone or let_go or fenced or moved or joining:
-            return self._propose_view(gone, fenced, moved, let_go)
+            return self._propose_view(now_s, gone, fenced, moved, let_go)
         return []
+
+    def _is_host(self, peer: PeerID) -> bool:
+        member = self._view.find(peer)
+        return member is not None and not member.is_spare
 
     def _hold_back(self, now_s: float, *, urgent: bool) -> bool:
         self._urgent = urgent
@@ -490,12 +515,13 @@ class Leader:
 
     def _propose_view(
         self,
+        now_s: float,
         gone: set[PeerID],
         fenced: set[PeerID],
         moved: dict[PeerID, int],
         let_go: set[PeerID],
     ) -> list[Effect]:
-        members = self._members.after_changes(gone | let_go, fenced, moved)
+        members = self._members.after_changes(now_s, gone | let_go, fenced, moved)
         record = Record(
             index=self._record.index + 1,
             epoch=self._record.epoch,
@@ -510,10 +536,9 @@ class Leader:
         return self._propose(record)
 
     def _successor(self, members: Sequence[Member]) -> PeerID:
-        """Return the next leader: this node, unless the record removes it."""
-        if any(member.peer == self.me for member in members) or not members:
-            return self.me
-        return members[0].peer
+        """Return the next leader: this node, unless the record removes it or leaves it a spare."""
+        peers = [m.peer for m in members if not m.is_spare] or [m.peer for m in members]
+        return self.me if self.me in peers or not peers else peers[0]
 
     # --- the step ---
 
@@ -536,7 +561,7 @@ class Leader:
             messages[stage] = Reduce(index, self.ballot, step, tuple(tallies))
         return [
             Send(m.peer, messages[m.stage])
-            for m in self._view.members
+            for m in self._view.hosts
             if m.peer not in self._reducers.done
         ]
 
@@ -554,7 +579,7 @@ class Leader:
         if (
             self.phase is not Phase.REDUCING
             or message.ballot != self.ballot
-            or peer not in self._view
+            or not self._is_host(peer)
         ):
             return []
         return self._review(now_s) if self._reducers.take(peer, message) else []
@@ -574,14 +599,15 @@ class Leader:
             useless |= self._members.coverage.disputed
         if useless:
             self._members.accuse(now_s, self._reducers.accused())
-            return self._propose_view(gone, useless - gone, {}, set())
+            return self._propose_view(now_s, gone, useless - gone, {}, set())
         return self._propose(self._step_record(now_s, gone))
 
     def _take_stuck(self, peer: PeerID, message: ReduceStuck) -> list[Effect]:
         if (
             self.phase is Phase.REDUCING
             and message.ballot == self.ballot
-            and message.peer in self._view
+            and self._is_host(peer)
+            and self._is_host(message.peer)
         ):
             self._reducers.stuck[peer] = message.peer
         return []
@@ -640,7 +666,7 @@ class Leader:
         if message.ballot != self.ballot:
             return []  # a reply to this node's earlier ballot for this record
         self._accepted.add(peer)
-        enough = 2 * len(self._accepted) >= len(self._view)
+        enough = 2 * len(self._accepted) >= len(self._view.voters)
         if enough and self._proposal is not None and self._view.is_quorum(self._accepted):
             self._decided = self._proposal
             self._proposal = None

@@ -38,6 +38,7 @@ from murmura.protocols.pipeline.consensus.succession import shape_verdict, succe
 from murmura.protocols.pipeline.events import (
     Admitted,
     ApplyStep,
+    BecameSpare,
     DiscardGradient,
     Effect,
     Event,
@@ -111,6 +112,7 @@ class Ledger:
       founder: Create the run as its only member, hosting `stage` (or stage 0).
       fits: The stages that this node can hold, the preferred one first. Empty allows any.
       flops: See `messages.Flops`.
+      insists: See `JoinWanted`.
       holds: The committed state that this node kept when it was evicted.
       begins_with: The first record of a term, as agreed by `restart`.
       observer: Follow the records without joining, for the trainer of a node that hosts nothing.
@@ -129,6 +131,7 @@ class Ledger:
         stage: int | None = None,
         fits: tuple[int, ...] = (),
         flops: float = 0.0,
+        insists: bool = False,
         holds: HeldState | None = None,
         now_s: float = 0.0,
         is_relayed: IsRelayed = nobody_is_relayed,
@@ -139,6 +142,7 @@ class Ledger:
         self.wanted_stage = stage
         self.fits = fits
         self.flops = flops
+        self.insists = insists
         self.observer = observer
         self.holds = holds
         self.record: Record | None = None
@@ -198,6 +202,15 @@ class Ledger:
     def leader_peer(self) -> PeerID | None:
         """The leader of the next record, as far as this node knows."""
         return self._promised.peer if self.record is not None else None
+
+    @property
+    def stage(self) -> int | None:
+        """The stage that this node is assigned; None for a spare or a non-member."""
+        return None if self.member is None or self.member.is_spare else self.member.stage
+
+    @property
+    def is_spare(self) -> bool:
+        return self.member is not None and self.member.is_spare
 
     @property
     def lacks_majority(self) -> bool:
@@ -517,7 +530,7 @@ class Ledger:
         before = self.member
         last = self.record
         effects: list[Effect] = [Learned(record)]
-        if before is not None and record.commits_step:
+        if before is not None and not before.is_spare and record.commits_step:
             if self._holds_gradient_of(record, before.stage):
                 effects.append(ApplyStep(record))
             elif self.me in record.view:
@@ -582,6 +595,10 @@ class Ledger:
             self.broken = False
             effects.append(DiscardGradient())
         self.tally.frozen = False
+        if member.is_spare:
+            self.synced = False
+            self.holds = None
+            return [BecameSpare()] if admitted else []
         if admitted and record.index > 0:
             present = HeldState(member.stage, record.step, record.epoch)
             self.synced = record.step == self.settings.first_step or self.holds == present
@@ -720,7 +737,7 @@ class Ledger:
         answer = self._reducing.answer_to(message.ballot)
         if answer is not None:
             return [Send(peer, answer)]
-        if self.stopped or self._reducing.is_asked(message.ballot):
+        if self.stopped or self.is_spare or self._reducing.is_asked(message.ballot):
             return []
         start = self._reducing.start(message, self.me, self.member.stage, self.view, self.tally)
         # If the leader had an outdated tally, a new report makes it ask again.
@@ -750,7 +767,7 @@ class Ledger:
         if message.ballot.peer != peer:
             return "not your ballot"
         problem = successor_verdict(record, self.record, self._digest, self.settings)
-        if problem is None and record.commits_step:
+        if problem is None and record.commits_step and not self.is_spare:
             problem = self._why_not_commit(record)
         return problem
 
@@ -856,7 +873,9 @@ class Ledger:
         return self._maybe_stand(now_s)
 
     def _join_wanted(self) -> JoinWanted:
-        return JoinWanted(self.incarnation, self.wanted_stage, self.holds, self.fits, self.flops)
+        return JoinWanted(
+            self.incarnation, self.wanted_stage, self.holds, self.fits, self.flops, self.insists
+        )
 
     def _knock(self, now_s: float) -> list[Effect]:
         """Ask the next contact for admission or, as an observer, for the leader."""

@@ -374,7 +374,7 @@ class Copies:
     def _note_finishing(self, now_s: float) -> None:
         if not self._is_finished:
             return
-        inventories = self.holdings.inventories.values()
+        inventories = self.holdings.awaited
         self._finished_s = min(self._finished_s, now_s)
         if any(found.busy for found in inventories) and now_s < self._finished_s + _FINAL_S_MAX:
             self._busy_s = now_s

@@ -79,7 +79,7 @@ class Holdings:
         """
         record = self.situation.record
         steps = set() if self.lost else set(self.complete_steps)
-        for member in record.members:
+        for member in record.view.hosts:
             inventory = self.inventories.get(member.peer, Inventory())
             stored = {c.round.step for c in self.states(member.stage) if c in inventory.copies}
             if inventory.leaving or not inventory.synced or record.step not in stored:
@@ -95,6 +95,13 @@ class Holdings:
             return []
         stages = range(self.settings.stages)
         return [s for s in stages if not any(map(self._may_be_synced, record.view.replicas(s)))]
+
+    @cached_property
+    def awaited(self) -> list[Inventory]:
+        """The inventories for which this member waits. A spare delays only itself."""
+        view = self.situation.record.view
+        peers = {self.me, *(host.peer for host in view.hosts)}
+        return [found for peer, found in self.inventories.items() if peer in peers]
 
     @cached_property
     def staying(self) -> list[PeerID]:

@@ -85,7 +85,7 @@ class Rounds:
             return True
         written = sum(c.byte_count for c in holdings.own if c.round == holdings.complete)
         interval_s = max(self._jitter * INTERVAL_S, written / _WRITE_BYTES_PER_S)
-        if any(inventory.busy for inventory in holdings.inventories.values()):
+        if any(inventory.busy for inventory in holdings.awaited):
             # A slow member must not make everyone's copies old.
             interval_s = 4 * max(interval_s, self._busy_s - self._began_s)
         return now_s >= self._began_s + interval_s

@@ -5,6 +5,7 @@ None of this is durable, because peers repeat their messages. A change takes eff
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Sequence
 from functools import cached_property
 from typing import Final
@@ -15,11 +16,12 @@ from murmura.protocols.pipeline.members.backoff import Backoff
 from murmura.protocols.pipeline.members.balance import Balance
 from murmura.protocols.pipeline.members.failure_detector import FailureDetector
 from murmura.protocols.pipeline.members.matching import Rating, moves_by_speed
-from murmura.protocols.pipeline.members.placement import MemberStatus, Staffing, unknown
+from murmura.protocols.pipeline.members.placement import HostPlan, MemberStatus, Staffing, unknown
 from murmura.protocols.pipeline.messages import JoinWanted, Speed, TallyReport
 from murmura.protocols.pipeline.steps.coverage import Coverage
 from murmura.protocols.pipeline.view import (
     MEMBERS_MAX,
+    SPARE,
     Member,
     MemberTally,
     Record,
@@ -33,6 +35,8 @@ _DISTRUST_SILENCES: Final = 60
 """How long a member with wrong results stays evicted, in `silence_s`. It doubles each time."""
 _ACCUSED_STEPS: Final = 1000
 """A rejected gradient is remembered for this long."""
+_RESERVED_S: Final = 600.0
+"""After a recut, a stage waits this long for the host that it was sized for, before a spare takes it."""
 _FENCE_DOUBLINGS_MAX: Final = 2
 """Kept low: a trainer believes a disputed claim, so its microbatch is not recomputed until the fence (seed 51)."""
 
@@ -50,6 +54,8 @@ class Membership:
         self.reports: dict[PeerID, TallyReport] = {}
         self.joiners: dict[PeerID, JoinWanted] = {}
         self.coverage = Coverage(settings.stages, self.full)
+        self.plan: HostPlan | None = None
+        self._reserved_until_s = math.inf
         self._detector = detector
         self._record = Record(index=0, step=0, lead=me, members=())
         self._view = View(())
@@ -77,6 +83,7 @@ class Membership:
         view = record.view
         self._record = record
         self._view = view
+        self._reserved_until_s = min(self._reserved_until_s, now_s + _RESERVED_S)
         for member in view.members:
             if member.since == record.index:  # clear any suspicion of its earlier membership
                 self._detector.heard(now_s, member.peer)
@@ -109,11 +116,12 @@ class Membership:
             step=self._record.step,
             term=self._record.epoch,
             first_step=self.settings.first_step,
+            hosts_wanted=self.settings.hosts_wanted,
         )
         disputed = self.coverage.disputed
         self.coverage = Coverage(self.settings.stages, self.full)
         for later in (False, True) if disputed else (False,):
-            for member in self._view.members:
+            for member in self._view.hosts:
                 report = self.reports.get(member.peer)
                 if report is not None and (member.peer in disputed) is later:
                     self.coverage.add(member, unpack_ids(report.counted))
@@ -121,7 +129,8 @@ class Membership:
     def take_report(self, member: Member, report: TallyReport) -> None:
         """Record a member's report."""
         self.reports[member.peer] = report
-        self.coverage.add(member, unpack_ids(report.counted))
+        if not member.is_spare:
+            self.coverage.add(member, unpack_ids(report.counted))
         self._staffing.put(self._status(member))
 
     def is_news(self, before: TallyReport | None, report: TallyReport) -> bool:
@@ -153,6 +162,7 @@ class Membership:
             counted=counted,
             speed=speed,
             fits=report.fits,
+            flops=report.flops,
         )
 
     def tallies(self) -> tuple[MemberTally, ...]:
@@ -217,6 +227,8 @@ class Membership:
     def is_replaceable(self, peer: PeerID, gone: Collection[PeerID] = ()) -> bool:
         """Return whether a member's stage keeps its state without that member and those in `gone`."""
         member = self._view.find(peer)
+        if member is not None and member.is_spare:
+            return True
         replicas = self._staffing.staying(member.stage) if member is not None else ()
         return any(s.synced and s.member.peer not in (peer, *gone) for s in replicas)
 
@@ -224,7 +236,7 @@ class Membership:
         return not peers or self._view.is_quorum([p for p in self._view if p not in peers])
 
     def can_staff_without(self, gone: Collection[PeerID]) -> bool:
-        stages = {m.stage for m in self._view.members if m.peer not in gone}
+        stages = {m.stage for m in self._view.hosts if m.peer not in gone}
         return len(stages) == self.settings.stages
 
     def contribute(self, gone: set[PeerID]) -> bool:
@@ -299,14 +311,21 @@ class Membership:
 
     # --- moves ---
 
-    def to_move(self, gone: set[PeerID], *, replicas: int) -> dict[PeerID, int]:
+    def _is_reserved(self, now_s: float) -> bool:
+        """Return whether the stages are kept for the hosts that a recut has named."""
+        settings = self.settings
+        is_recut = bool(settings.hosts_wanted and settings.expected_hosts)
+        is_starting = self._record.step == settings.first_step
+        return is_recut and is_starting and now_s < self._reserved_until_s
+
+    def to_move(self, now_s: float, gone: set[PeerID], *, replicas: int) -> dict[PeerID, int]:
         """Choose a member to move at once to a stage that is short of replicas. All members must have reported."""
         leaving = any(report.leaving for report in self.reports.values())
         unstaffed = not self._view.staffed(self.settings.stages, replicas)
         needs_no_donor = self.settings.copies or self._record.step == self.settings.first_step
         if not (leaving or (unstaffed and needs_no_donor)) or gone or self.joiners:
             return {}
-        if len(self.reports) < len(self._view):
+        if len(self.reports) < len(self._view) or self._is_reserved(now_s):
             return {}
         move = self._staffing.rescue(replicas=replicas, copies=self.settings.copies)
         return dict([move]) if move is not None else {}
@@ -318,6 +337,8 @@ class Membership:
         move = self._staffing.reinforce()
         if move is not None:
             return dict([move])
+        if self.plan and not gone and (moves := self._staffing.moves_towards(self.plan)):
+            return moves
         if not self._balance.is_due(now_s):
             return {}
         staying = [m for m in self._view.members if m.peer not in gone]
@@ -332,7 +353,7 @@ class Membership:
         return tuple(changed(self._view.members, index, gone=gone, fenced=set(), moved=moved))
 
     def after_changes(
-        self, gone: set[PeerID], fenced: set[PeerID], moved: dict[PeerID, int]
+        self, now_s: float, gone: set[PeerID], fenced: set[PeerID], moved: dict[PeerID, int]
     ) -> tuple[Member, ...]:
         """Return the members after a view record, including the joining peers."""
         index = self._record.index + 1
@@ -341,7 +362,10 @@ class Membership:
         for peer in sorted(self.joiners):
             join = self.joiners[peer]
             if len(members) < MEMBERS_MAX:
-                member = Member(peer, join.incarnation, staffing.stage_for(join), index)
+                stage = staffing.stage_for(join)
+                if self._is_reserved(now_s) and not join.insists:
+                    stage = stage if peer in self.settings.expected_hosts else SPARE
+                member = Member(peer, join.incarnation, stage, index)
                 members.append(member)
                 staffing.put(unknown(member))
         members.sort(key=lambda member: member.peer)
@@ -356,7 +380,7 @@ class Membership:
         was_staffed = self._view.staffed(settings.stages, settings.replicas_to_start)
         if was_staffed or not view.staffed(settings.stages, settings.replicas_to_start):
             return {}
-        return moves_by_speed(view.members, self._ratings_in(view), settings.speeds)
+        return moves_by_speed(view.hosts, self._ratings_in(view), settings.speeds)
 
     def _ratings_in(self, view: View) -> dict[PeerID, Rating]:
         """A member that was just admitted has not reported yet, so ratings outlast their messages."""

@@ -4,6 +4,7 @@ Rules:
   - Only a stage's synced members have its state, so the last of them stays until another has fetched it.
   - A member moves only from a stage that keeps a synced member, and only to one whose state is available.
   - No node is assigned a stage that it reports as too large for its memory.
+  - In a run with spares, a peer gets a stage only if that needs a host. Spares move before replicas do.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from dataclasses import dataclass
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.messages import JoinWanted
-from murmura.protocols.pipeline.view import Member
+from murmura.protocols.pipeline.view import SPARE, Member
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,9 +30,19 @@ class MemberStatus:
     """Its self-reported throughput, in microbatches per second."""
     fits: tuple[int, ...] = ()
     """The stages that it can hold; empty for any."""
+    flops: float = 0.0
 
     def can_host(self, stage: int) -> bool:
         return not self.fits or stage in self.fits
+
+
+@dataclass(frozen=True, slots=True)
+class HostPlan:
+    """The hosts that each stage should have, by the forecast."""
+
+    hosts: tuple[tuple[PeerID, ...], ...]
+    index: int
+    """The record for which it was made. It says nothing about later members."""
 
 
 def unknown(member: Member, speed: float | None = None) -> MemberStatus:
@@ -47,12 +58,15 @@ class Staffing:
     Args:
       term, step: Those of the last record.
       first_step: The step at which any node can build any stage's state by itself.
+      hosts_wanted: See `LedgerSettings`.
     """
 
     __slots__ = (
         "_first_step",
+        "_hosts_wanted",
         "_leaving",
         "_measured",
+        "_spares",
         "_speeds",
         "_staying",
         "epoch",
@@ -68,11 +82,14 @@ class Staffing:
         step: int,
         term: int = 0,
         first_step: int = 0,
+        hosts_wanted: int = 0,
     ) -> None:
         self.stages = stages
         self.step = step
         self._first_step = first_step
+        self._hosts_wanted = hosts_wanted
         self.epoch = term
+        self._spares: dict[PeerID, MemberStatus] = {}
         self._staying: list[dict[PeerID, MemberStatus]] = [{} for _ in range(stages)]
         self._leaving: list[dict[PeerID, MemberStatus]] = [{} for _ in range(stages)]
         self._speeds = [0.0] * stages
@@ -85,6 +102,9 @@ class Staffing:
         """Add a member, or update its status. Its stage must not have changed."""
         stage = status.member.stage
         peer = status.member.peer
+        if stage == SPARE:
+            self._spares[peer] = status
+            return
         group = self._staying
         other = self._leaving
         if status.leaving:
@@ -109,6 +129,7 @@ class Staffing:
             step=step,
             term=self.epoch,
             first_step=self._first_step,
+            hosts_wanted=self._hosts_wanted,
         )
 
     @property
@@ -116,8 +137,11 @@ class Staffing:
         return self.step == self._first_step
 
     def _find(self, member: Member) -> MemberStatus | None:
-        found = self._staying[member.stage].get(member.peer)
-        found = found or self._leaving[member.stage].get(member.peer)
+        if member.is_spare:
+            found = self._spares.get(member.peer)
+        else:
+            found = self._staying[member.stage].get(member.peer)
+            found = found or self._leaving[member.stage].get(member.peer)
         return found if found is not None and found.member == member else None
 
     # --- throughput ---
@@ -149,7 +173,24 @@ class Staffing:
     # --- placement ---
 
     def stage_for(self, join: JoinWanted) -> int:
-        """Return the stage whose current state a joining peer holds, else its preferred stage, else the slowest that fits it."""
+        """Return the stage of a joining peer, or SPARE."""
+        stage = self._preferred_stage(join)
+        if not self._hosts_wanted or join.insists:
+            return stage
+        # A former host may have a state that no member has.
+        has_state = any(status.synced for status in self._staying[stage].values())
+        has_preference = join.holds is not None or join.stage is not None
+        if has_preference and (self._is_short(stage) or not has_state):
+            return stage
+        fitting = [stage for stage in join.fits if stage < self.stages] or range(self.stages)
+        short = filter(self._is_short, fitting)
+        return min(short, key=lambda stage: len(self._staying[stage]), default=SPARE)
+
+    def _is_short(self, stage: int) -> bool:
+        return len(self._staying[stage]) < self._hosts_wanted
+
+    def _preferred_stage(self, join: JoinWanted) -> int:
+        """Return the stage whose current state a joining peer holds, else its own choice, else the slowest that fits it."""
         if (
             join.holds is not None
             and (join.holds.epoch, join.holds.step) == (self.epoch, self.step)
@@ -163,7 +204,7 @@ class Staffing:
 
     def may_leave(self, leaver: MemberStatus) -> bool:
         """Return whether a member can leave without loss, for example because a staying member holds its stage's state."""
-        if not leaver.synced or self._is_initial or not any(self._staying):
+        if not leaver.synced or self._is_initial or not (any(self._staying) or self._idle()):
             return True
         return any(status.synced for status in self._staying[leaver.member.stage].values())
 
@@ -193,9 +234,9 @@ class Staffing:
     def _move_towards(self, stage: int, *, keep: int) -> tuple[PeerID, int] | None:
         """Return the first of the fewest moves that add a member to a stage.
 
-        A spare member that is too small for it can relieve a larger one elsewhere, which moves next.
+        A surplus member that is too small for it can relieve a larger one elsewhere, which moves next.
         """
-        if all(len(members) <= keep for members in self._staying):
+        if not self._idle() and all(len(members) <= keep for members in self._staying):
             return None
         targets = [stage]
         for target in targets:
@@ -206,20 +247,48 @@ class Staffing:
                 and len(members) == keep
                 and any(s.synced and s.can_host(target) for s in members.values())
             ]
-        moves = ((self._spare(target, keep=keep), target) for target in targets)
+        moves = ((self._surplus(target, keep=keep), target) for target in targets)
         return next(((peer, target) for peer, target in moves if peer is not None), None)
 
     def reinforce(self) -> tuple[PeerID, int] | None:
-        """Choose a member to move, at the end of a step, to a stage with a single replica. Only one fetch runs at a time."""
+        """Choose a member to move, at the end of a step, to a stage with too few replicas. Only one fetch runs at a time."""
         if any(self._leaving) or any(not s.synced for g in self._staying for s in g.values()):
             return None
+        wanted = self._hosts_wanted or 2
         for stage in range(self.stages):
-            if len(self._staying[stage]) == 1 and (peer := self._spare(stage, keep=2)) is not None:
+            is_short = 0 < len(self._staying[stage]) < wanted
+            if is_short and (peer := self._surplus(stage, keep=wanted)) is not None:
                 return peer, stage
         return None
 
-    def _spare(self, target: int, *, keep: int) -> PeerID | None:
-        """Choose a member that fits `target` and costs least, from the fullest stage, if `keep` synced ones remain."""
+    def moves_towards(self, plan: HostPlan) -> dict[PeerID, int]:
+        """Return the next moves that give each stage its planned hosts.
+
+        Spares join a stage at once. Its other hosts become spares only when all planned ones have its state.
+        """
+        moves = {}
+        idle = {status.member.peer: status for status in self._idle()}
+        for stage, peers in enumerate(plan.hosts):
+            present = self._staying[stage]
+            if not any(status.synced for status in present.values()):
+                continue
+            moves |= {p: stage for p in peers if p in idle and idle[p].can_host(stage)}
+            if peers and all(peer in present and present[peer].synced for peer in peers):
+                known = (p for p, status in present.items() if status.member.since <= plan.index)
+                moves |= {peer: SPARE for peer in known if peer not in peers}
+        return moves
+
+    def _idle(self) -> list[MemberStatus]:
+        return [status for status in self._spares.values() if not status.leaving]
+
+    def _surplus(self, target: int, *, keep: int) -> PeerID | None:
+        """Choose a member that fits `target`: the fastest spare, or else a replica."""
+        if spares := [status for status in self._idle() if status.can_host(target)]:
+            return min(spares, key=lambda s: (-s.flops, s.member.peer)).member.peer
+        return self._surplus_replica(target, keep=keep)
+
+    def _surplus_replica(self, target: int, *, keep: int) -> PeerID | None:
+        """Choose the one that costs least, from the fullest stage, if `keep` synced ones remain."""
         crowds = (
             members.values()
             for members in self._staying

@@ -57,7 +57,7 @@ class FormerMembers:
 
 def decides_after(record: Record, peer: PeerID | None) -> bool:
     """Return whether a peer votes on how to resume, if `record` was the last record."""
-    return peer in (record.view if record.members else record.let_go)
+    return peer in (record.view.voters if record.members else record.let_go)
 
 
 class Circle:

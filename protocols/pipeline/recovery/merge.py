@@ -156,7 +156,7 @@ def _is_stranded(record: Record, other: Record) -> bool:
 
 
 def _stages(record: Record) -> int:
-    return len({member.stage for member in record.members})
+    return len({member.stage for member in record.view.hosts})
 
 
 def _parted(record: Record, other: Record) -> tuple[Fork, ...]:

@@ -643,9 +643,9 @@ class Restart:
 
 
 def _voters(record: Record) -> View:
-    """Return the voters after a record: its members or, if it has none, the peers that it released."""
+    """Return the voters after a record or, if it has no members, the peers that it released."""
     if record.members:
-        return record.view
+        return View(member for member in record.members if member.peer in record.view.voters)
     return View(tuple(Member(peer, 0, 0, record.index) for peer in sorted(record.let_go)))
 
 

@@ -405,7 +405,7 @@ class Trainer:
 
     def _in_flight_max(self) -> int:
         """Without replicas there is no better stage to wait for, so a short step starts all at once."""
-        if len(self._view) > self.settings.stages:
+        if len(self._view.hosts) > self.settings.stages:
             return self._window.size
         return self._window.size_for(-(-self.settings.microbatches // self.settings.stages))
 

@@ -52,7 +52,11 @@ def busy_share(hosts: Mapping[PeerID, Timing]) -> float:
     return fmean(timing.busy_share for timing in hosts.values())
 
 
-def bottleneck_of(run: RunSpec, stages: Sequence[Mapping[PeerID, Timing]]) -> Bottleneck | None:
+def bottleneck_of(
+    run: RunSpec,
+    stages: Sequence[Mapping[PeerID, Timing]],
+    another_machine_saves: float | None = None,
+) -> Bottleneck | None:
     """Return what takes most of a step, or None until a host of every stage has been timed."""
     if not all(stages):
         return None
@@ -82,10 +86,10 @@ def bottleneck_of(run: RunSpec, stages: Sequence[Mapping[PeerID, Timing]]) -> Bo
             " faster links, or create the next run with a larger `murmura new PATH --batch N`",
         )
     stage = shares.index(busiest)
+    machines = "more or faster machines" if another_machine_saves else "faster machines"
     return Bottleneck(
         "computation",
-        f"the computation of stage {stage}, busy {busiest:.0%} of the time; more or faster"
-        " machines would help",
+        f"the computation of stage {stage}, busy {busiest:.0%} of the time; {machines} would help",
         stage,
     )
 

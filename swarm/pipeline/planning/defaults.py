@@ -24,11 +24,14 @@ def _table(work: Workload) -> Table:
     replicas = work.members // work.stages
     activations = Commented("int8", 'a quarter of the traffic of "exact"; "int4" halves it again')
     return {
-        "stages": Commented(work.stages, "minimum number of nodes; further ones become replicas"),
+        "stages": Commented(work.stages, "minimum number of nodes"),
         "layers": None,  # `murmura new` sets these two when it fits the model in memory
         "weights_sha256": None,
         "speeds": Commented(work.stage_speeds or None, "of the stages' machines"),
         "replicas_to_start": Commented(replicas, "of each stage") if replicas > 1 else None,
+        "spares": Commented(True, "further nodes train only if that is faster")
+        if work.model and work.stages > 1
+        else None,
         "microbatches": Commented(work.batch, "microbatches per step"),
         "direct": Commented(
             True, "stages exchange activations directly instead of through one node"

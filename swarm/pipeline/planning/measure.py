@@ -10,7 +10,7 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.frames import TensorSpec
-from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.pipeline.stage.model import HostedStage, open_stage
 from murmura.swarm.pipeline.transfer.shapes import input_spec, target_spec
@@ -48,7 +48,8 @@ async def rating(run: RunSpec, stage: int | None, compute: ComputeThread) -> flo
     Args:
       stage: The stage that the node has chosen.
     """
-    if stage is not None or not pipeline_of(run).speeds:
+    table = run.settings(PipelineSpec)
+    if not (table.hosts_wanted or (stage is None and table.speeds)):
         return 0.0
     return await compute.run_own(_matmul_flops, compute.device)
 

@@ -6,7 +6,7 @@ import random
 
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.models import footprint
 from murmura.swarm.inputs.models.cut import even_layers
@@ -23,6 +23,8 @@ def placement_of(
     """
     pipeline = pipeline_of(run)
     is_limited = 0 < len(fitting) < pipeline.stages
+    if not pipeline.layers and run.settings(PipelineSpec).spares:
+        return wanted, fitting if is_limited else ()
     if not pipeline.layers:  # the leader may be of a release that refuses `fits`
         return rng.choice(fitting) if wanted is None and is_limited else wanted, ()
     # A large machine prefers large stages, to leave the small ones to small machines.

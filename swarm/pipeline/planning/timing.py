@@ -6,7 +6,9 @@ the busiest one, and the step ends with the all-reduce and the commit.
 
 from __future__ import annotations
 
+import operator
 from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
@@ -19,11 +21,8 @@ from murmura.swarm.inputs.models.cut import cost_of
 from murmura.swarm.pipeline.transfer.shapes import as_sent, output_spec, stage_cut
 from murmura.swarm.runtime.planning.estimates import (
     ASSUMED_ROUND_TRIP_S,
-    Estimate,
-    MemberSpeed,
     StepLoad,
     StepTime,
-    replicas_by_part,
 )
 
 _COMMIT_ROUND_TRIPS: Final = 2.5
@@ -33,45 +32,52 @@ _COMPACT_BYTES_PER_PARAMETER: Final = 4
 """A copy that would take long has no more than the parameter."""
 
 
+@dataclass(frozen=True, slots=True)
+class Hosts:
+    """The machines of one stage."""
+
+    count: int
+    samples_per_s: float
+    """Of an average one."""
+    upload_bytes_s: float
+    """Of the slowest link."""
+
+
 def stage_costs(run: RunSpec) -> tuple[float, ...]:
     """Return each stage's computation, measured in layers."""
     pipeline = pipeline_of(run)
     return tuple(cost_of(pipeline.model, stage_cut(run, s)) for s in range(pipeline.stages))
 
 
-def estimate(run: RunSpec, nodes: int, speed: MemberSpeed) -> Estimate:
-    """Estimate a pipeline on this many members."""
-    step = step_time(run, nodes, speed.part_rates, speed.upload_bytes_s)
-    return Estimate.of_steps(run, nodes, speed, load(run, nodes), step)
-
-
-def load(run: RunSpec, nodes: int) -> StepLoad:
-    """Return the load of one step on the busiest of this many nodes."""
-    replicas = replicas_by_part(stage_costs(run), nodes)
+def load(run: RunSpec, replicas: Sequence[int]) -> StepLoad:
+    """Return the load of one step on the busiest node, given each stage's number of hosts."""
     return StepLoad(
         samples=run.training.batch,
-        sent_bytes=pipeline_of(run).microbatches
-        * _tensor_bytes(run)
-        * max(_uploads(run, replicas)),
-        waited_bytes=_reduced_bytes(run, replicas),
+        sent_bytes=max(pushed_bytes(run, replicas)),
+        waited_bytes=max(_reduced_bytes(run, replicas)),
     )
 
 
-def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: float) -> StepTime:
-    """Forecast a step.
+def pushed_bytes(run: RunSpec, replicas: Sequence[int]) -> list[float]:
+    """Return the activations and their gradients that one host of each stage uploads in a step."""
+    step_bytes = pipeline_of(run).microbatches * _tensor_bytes(run)
+    return [step_bytes * uploads for uploads in _uploads(run, replicas)]
 
-    Args:
-      rates: One host's samples per second at each stage.
-    """
+
+def step_time(run: RunSpec, stages: Sequence[Hosts]) -> StepTime:
+    """Forecast a step."""
     pipeline = pipeline_of(run)
-    passes_s = [pipeline.samples / rate for rate in rates]
-    replicas = replicas_by_part(passes_s, nodes)
-    tensor_s = _tensor_bytes(run) / (upload_bytes_s * (1 - LINK_SHARE * pipeline.copies))
+    passes_s = [pipeline.samples / hosts.samples_per_s for hosts in stages]
+    replicas = [hosts.count for hosts in stages]
+    links = [hosts.upload_bytes_s for hosts in stages]
+    nodes = sum(replicas)
+    tensor_bytes = _tensor_bytes(run) / (1 - LINK_SHARE * pipeline.copies)
     uploads = _uploads(run, replicas)
 
     queues_s = {}
     path_s = sum(passes_s)
     for stage, hosts in enumerate(replicas):
+        tensor_s = tensor_bytes / links[stage]
         queued = max(0, pipeline.microbatches - hosts)
         queues_s[f"the computation of stage {stage}"] = queued * passes_s[stage] / hosts
         queues_s[f"the upload link of stage {stage}"] = queued * uploads[stage] * tensor_s
@@ -82,7 +88,9 @@ def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: 
     parts_s = {
         busiest: queues_s[busiest],
         "too few microbatches to fill the stages": path_s,
-        "the all-reduce between replicas": _reduced_bytes(run, replicas) / upload_bytes_s,
+        "the all-reduce between replicas": max(
+            map(operator.truediv, _reduced_bytes(run, replicas), links)
+        ),
         "network latency": round_trips * ASSUMED_ROUND_TRIP_S,
     }
     seconds = sum(parts_s.values())
@@ -90,7 +98,7 @@ def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: 
         seconds=seconds,
         utilization=pipeline.microbatches * sum(passes_s) / (sum(replicas) * seconds),
         limit=max(parts_s, key=parts_s.__getitem__),
-        background_bytes_s=_copied_bytes_s(run, nodes, seconds, upload_bytes_s),
+        background_bytes_s=_copied_bytes_s(run, nodes, seconds, min(links)),
     )
 
 
@@ -142,12 +150,12 @@ def _uploads(run: RunSpec, replicas: Sequence[int]) -> list[float]:
     return [(own + as_trainer) * remote_share for own in results]
 
 
-def _reduced_bytes(run: RunSpec, replicas: Sequence[int]) -> float:
-    """Return the most that a node uploads in its stage's all-reduce."""
-    model = run.model.transformer
-    if model is None:
-        return 0.0
-    return DTYPE_BYTES[model.dtype] * max(
-        2 * (hosts - 1) / hosts * footprint.trained_parameters(model, stage_cut(run, stage))
-        for stage, hosts in enumerate(replicas)
-    )
+def _reduced_bytes(run: RunSpec, replicas: Sequence[int]) -> list[float]:
+    """Return what one host of each stage uploads in its all-reduce."""
+    return [2 * (hosts - 1) / hosts * gradient_bytes(run, s) for s, hosts in enumerate(replicas)]
+
+
+def gradient_bytes(run: RunSpec, stage: int) -> int:
+    if (model := run.model.transformer) is None:
+        return 0
+    return DTYPE_BYTES[model.dtype] * footprint.trained_parameters(model, stage_cut(run, stage))

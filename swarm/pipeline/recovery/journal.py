@@ -81,12 +81,12 @@ def last_record(path: Path) -> Record | None:
 
 
 def last_stage(path: Path, peer: PeerID) -> int | None:
-    """Return the stage that a peer hosted last, as far as the journal is readable."""
+    """Return the stage that a peer hosted last, as far as the journal is readable. A spare has none."""
     stage = None
     with suppress(OSError):
         for record in read_journal(path):
             if (member := record.view.find(peer)) is not None:
-                stage = member.stage
+                stage = None if member.is_spare else member.stage
     return stage
 
 

@@ -337,7 +337,7 @@ class StageHost(TallyHost):
         """Return a refusal that does not depend on the call's tensors, or None."""
         member = self._ledger().member
         if member is None or call.stage != member.stage:
-            here = "no stage" if member is None else f"stage {member.stage}"
+            here = "no stage" if member is None or member.is_spare else f"stage {member.stage}"
             return Refusal("not-here", f"this node hosts {here}", 0.25)
         if not self.loaded or self.stage.stage != member.stage:
             return Refusal("not-here", "this node is not ready to serve its stage", 0.25)

@@ -73,6 +73,7 @@ Job: TypeAlias = Callable[[], Awaitable[None]]
 
 _NORM_SLACK: Final = 1.001
 """Replicas may round the norm of the same gradient differently."""
+_SPARE: Final = "standing by as a spare"
 _JOBS_MAX: Final = 1024
 """There is at most one job per decided record, and the ledger does not run this far ahead of a stuck stage."""
 
@@ -239,6 +240,12 @@ class StageState:
         self._hooks.syncing(f"loading stage {effect.stage} at step {effect.record.step}")
         self._job(functools.partial(self._load, loading))
 
+    def release(self) -> None:
+        """Free the hosted stage, once the committed steps are applied."""
+        self._give_up_loading()
+        self._offer = self.stage = None
+        self._job(self._release)
+
     def retry_from_disk(self, record: Record) -> None:
         """After a failed download, look for the state after `record` on this node's disk again."""
         if self._loading is not None and self._loading.has_failed:
@@ -295,9 +302,11 @@ class StageState:
         return self._loading is not None and self._loading.has_failed
 
     def report_serving(self) -> None:
-        """Tell the node again that the stage is served, if it is."""
+        """Tell the node again that the stage is served, or that there is none."""
         if self.complete is not None:
             self._hooks.serving(f"hosting stage {self.stage}")
+        elif self.stage is None:
+            self._hooks.serving(_SPARE)
 
     def parts(self) -> tuple[Part, ...]:
         """Return the stage as a part, when its state is complete."""
@@ -350,6 +359,13 @@ class StageState:
 
     def _job(self, job: Job) -> None:
         self._send_job.send_nowait(job)
+
+    async def _release(self) -> None:
+        if self.host is not None:
+            self.host = None
+            await self._compute.run_own(gc.collect)  # its modules refer to each other
+        if self.stage is None:
+            self._hooks.serving(_SPARE)
 
     async def _take_offer(self, offer: _Offer) -> None:
         hosted = self.complete
