@@ -52,6 +52,9 @@ class Recut:
 class HasStages(Protocol):
     """A mode's table that a `Recut` can change."""
 
+    @property
+    def auto_recut(self) -> bool: ...
+
     def with_layers(self, layers: tuple[int, ...], *, is_fixed: bool) -> Self: ...
 
 

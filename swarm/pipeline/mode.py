@@ -478,6 +478,8 @@ class PipelineMode:
         }
         if self._generation is not None:
             status = {**status, **self._generation.server.status()}
+        if self._rearranging is not None:
+            status["another_machine_saves"] = self._rearranging.another_machine_saves
         peer = self._peer
         if peer is None or self._resources is None:
             return status
@@ -490,7 +492,6 @@ class PipelineMode:
             **copies,
             **audits,
             **stages,
-            "another_machine_saves": self._rearranging and self._rearranging.another_machine_saves,
             **hosting_status(peer, self._resources.compute),
         }
 

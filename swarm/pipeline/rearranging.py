@@ -13,9 +13,11 @@ import trio
 from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.errors import DataError
 from murmura.protocols.ids import PeerID
+from murmura.protocols.pipeline.copies.pacing import LINK_SHARE
 from murmura.protocols.pipeline.members.placement import HostPlan
 from murmura.protocols.pipeline.performance import Offer, Performance
 from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.view import Record
 from murmura.protocols.status.pipeline import RecutAdvice
 from murmura.swarm.inputs.models.cut import Cut
 from murmura.swarm.mode import RunContext
@@ -30,6 +32,8 @@ log = logging.getLogger(__name__)
 _LOOK_S: Final = 2.0
 _RETRY_S: Final = 60.0
 _MEASURE_AGAIN_S: Final = 3600.0
+_IDLE_SHARE: Final = 0.5
+_PACED_STEPS: Final = 2
 _SETTLE_S: Final = 60.0
 """Friends tend to join together, and should cause one recut."""
 
@@ -108,6 +112,7 @@ class Rearranging:
         ledger = self._peer.ledger
         if (record := ledger.record) is None:
             return
+        self._pace_files(record, reports.get(self._peer.me, Performance()), step_s)
         if ledger.lead is None:
             leaders = reports.get(ledger.leader_peer or record.lead, Performance()).offer
             self._plans = leaders.plans if leaders else ()
@@ -128,6 +133,15 @@ class Rearranging:
             ledger.lead.follow(HostPlan(hosts.hosts, record.index) if hosts and can_move else None)
         if self._download is not None and self._download[0] not in self._planned_spans:
             self._download[1].cancel()
+
+    def _pace_files(self, record: Record, own: Performance, step_s: float) -> None:
+        """Members' downloads from a host get part of its idle link, for as long as steps continue."""
+        if own.timing is None or own.stage is None or not self._upload_bytes_s:
+            return
+        share = max(LINK_SHARE, _IDLE_SHARE * (1 - own.timing.link_share))
+        seconds = _PACED_STEPS * max(step_s, _LOOK_S * len(record.members))
+        is_needed = record.step < self._run.training.steps and not self._peer.ledger.held
+        self._context.rates.pace_files(share * self._upload_bytes_s, seconds * is_needed)
 
     @property
     def _planned_spans(self) -> list[tuple[int, int]]:

@@ -120,6 +120,8 @@ class Choices:
     """Asks the user; returns None without a terminal."""
     may_add_stages: bool = field(default=False, compare=False)
     """Split a model that fits on no single machine, instead of refusing it."""
+    has_added_stages: bool = field(default=False, compare=False)
+    """`stages` is the fewest that fit, and not the owner's choice."""
     parent: Parent | None = field(default=None, compare=False)
     """Set when `model` has been resolved to the base of an earlier result."""
 

@@ -93,6 +93,7 @@ def _workload(choices: Choices, found: Findings, design: Design) -> Workload:
         expected_members=choices.expect,
         upload_bytes_s=choices.upload,
         stages=choices.stages,
+        may_recut=choices.has_added_stages and not choices.no_owner,
         stage_speeds=choices.unequal_speeds,
         experts=choices.moe,
     )

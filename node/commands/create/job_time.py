@@ -23,7 +23,6 @@ from murmura.swarm.runtime.planning.estimates import LOCAL_BYTES_S
 LONG_JOB_S: Final = 2 * HOURS * 3600
 _HELPFUL_GAIN: Final = 1.2
 """A smaller one is within the error of the forecast."""
-_HARMFUL_DELAY: Final = 1.5
 
 
 def duration_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[Note]:
@@ -56,8 +55,6 @@ def duration_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator
         )
     if nodes <= 1 and info.shares_work(run):
         yield from _second_machine_advice(run, hardware, found)
-    if info.stages(run) > 1:
-        yield from _replica_warning(run, hardware, nodes)
     if not choices.hours:
         yield from _long_job_warning(run, hardware, nodes, is_cpu=compute.is_cpu)
 
@@ -107,15 +104,6 @@ def _second_machine_helps(run: RunSpec, hardware: Hardware) -> bool:
     alone = plan_for(run, hardware, 1)
     shared_s = job_seconds(run, alone.seconds / plan_for(run, hardware, 2).gain, 2, hardware)
     return alone.job_seconds >= _HELPFUL_GAIN * shared_s
-
-
-def _replica_warning(run: RunSpec, hardware: Hardware, nodes: int) -> Iterator[Note]:
-    planned_s, joined_s = (whole_job_seconds(run, hardware, n) for n in (nodes, nodes + 1))
-    if joined_s >= _HARMFUL_DELAY * planned_s:
-        yield Topic.MEMBERS.warning(
-            f"with {hardware.link}, one more machine would lengthen the job to about"
-            f" {duration(joined_s)}, because a stage's replicas exchange its gradient in every step"
-        )
 
 
 def _long_job_warning(

@@ -69,7 +69,8 @@ def create_run_file(pattern: str, choices: Choices, say: Say, meter: Meter | Non
         if model and (is_hub_name(choices.model) or choices.parent) and not _is_split(draft.run()):
             draft = model.with_public_origin(draft, meter)
     except NeedsStagesError as error:
-        return create_run_file(pattern, replace(choices, stages=error.stages), say, meter)
+        split = replace(choices, stages=error.stages, has_added_stages=True)
+        return create_run_file(pattern, split, say, meter)
     except NeedsModelError as error:
         memory = choices.hardware(machine).memory[0]
         raise ConfigError(str(error), suggested_models(memory)) from error

@@ -61,6 +61,11 @@ class Holding:
         recutter = self._recutter()
         return recutter is None or recutter.hold(seconds)
 
+    def is_recut_due(self) -> bool:
+        """See `Recutter.is_due`."""
+        recutter = self._recutter()
+        return recutter is not None and recutter.is_due()
+
     async def prepare_recut(self, permit: bytes, stages: int, path: Path) -> Gathered:
         """Choose a cut, and write the state. The run stays held for the amendment. Raises NodeError."""
         if (recutter := self._recutter()) is None:

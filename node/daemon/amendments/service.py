@@ -9,6 +9,7 @@ from typing import Any, Final, assert_never
 import trio
 
 from murmura.node.daemon.amendments import gathering
+from murmura.node.daemon.amendments.auto_recut import recut_when_due
 from murmura.node.daemon.amendments.holding import HOLD, Holding
 from murmura.node.daemon.amendments.member_disks import DISK, MemberDisks
 from murmura.node.daemon.amendments.phase_files import PhaseFiles
@@ -102,6 +103,9 @@ class Amendments:
                     | HOLD.serve(self.holding.answer)
                 )
                 self._nursery.start_soon(self._files.offer, self._active)
+                self._nursery.start_soon(
+                    recut_when_due, self._participation, self._store, self.holding
+                )
                 for effect in self._core.start(trio.current_time()):
                     self._perform(effect)
                 task_status.started()

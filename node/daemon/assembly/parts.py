@@ -48,6 +48,7 @@ from murmura.node.stored.run_file.reading import memory_max_bytes
 from murmura.node.stored.team.audience import may_reuse
 from murmura.protocols.ids import PeerID
 from murmura.protocols.notices import ADDRESS
+from murmura.swarm.inputs.files.giving import GivenFiles
 from murmura.swarm.runtime.calls import Guard, Rates
 from murmura.swarm.runtime.calls.endpoints import SHORT
 
@@ -178,6 +179,7 @@ def _participation(
             caller=caller,
             rng=machine.rng,
             room=checkpoints.room,
+            given=GivenFiles(machine.rates.file_wait_s),
             name_of=names.name_of,
             data_place=startup.data_place,
             hub=node_client(machine.config, machine.rates),

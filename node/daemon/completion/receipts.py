@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Iterator
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 import trio
@@ -13,7 +10,6 @@ import trio
 from murmura.node.daemon.completion.service import Completion
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.errors import NodeError
-from murmura.node.machine.host.paths import default_state_dir
 from murmura.node.stored.amendments.keys import find_key
 from murmura.protocols.delivery import SERVICE, Receipt, claim
 from murmura.protocols.formats import EMPTY, plain
@@ -78,13 +74,8 @@ class Receipts:
         membership = self._participation.membership
         if (owner := self._participation.owner_key()) is None:
             return b""
-        key = find_key(owner, self._key_directories())
+        key = find_key(owner, self._participation.key_directories())
         return key.sign(claim(membership.run_id, self._machine.peer_id))
-
-    def _key_directories(self) -> Iterator[Path]:
-        yield self._machine.paths.state_dir
-        if not self._participation.membership.addresses:  # the run began here
-            yield default_state_dir(os.environ)  # where `murmura new` keeps its key
 
     def _receipt(self) -> Receipt:
         participation = self._participation

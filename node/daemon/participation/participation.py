@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Iterator
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from murmura.node.daemon.files.transfers import Transfers
 from murmura.node.daemon.joining.joining import Joining
@@ -10,6 +13,7 @@ from murmura.node.daemon.joining.names import Names
 from murmura.node.daemon.participation.curves import Curves
 from murmura.node.daemon.security.allowlist import Allowlist
 from murmura.node.daemon.security.evidence import EvidenceService
+from murmura.node.machine.host.paths import default_state_dir
 from murmura.node.machine.machine import Machine
 from murmura.node.services import Trains
 from murmura.node.stored.amendments.store import Store
@@ -95,6 +99,12 @@ class Participation:
         if run is None or not run.security.owner_key:
             return None
         return Store(self.membership.folder, run).newest()
+
+    def key_directories(self) -> Iterator[Path]:
+        """Yield where this machine may have the run's owner key."""
+        yield self.machine.paths.state_dir
+        if not self.membership.addresses:  # the run began here
+            yield default_state_dir(os.environ)  # where `murmura new` keeps its key
 
     def owner_key(self) -> PeerID | None:
         return chain.owner if (chain := self.amendments()) else None

@@ -219,7 +219,9 @@ class Drafter:
         gathered, weights = capture_recut(self.store, self.daemon, self.permit, request.stages)
         for line in (*describe(gathered.cut, self.daemon), *gathered.warnings):
             self.say(line)
-        return self._starting_at(replace(phase, cut=gathered.cut), gathered.step, weights)
+        fixes = phase.fixes_cut or (request.stages > 0 and self.chain.run.table.auto_recut)
+        phase = replace(phase, cut=gathered.cut, fixes_cut=fixes)
+        return self._starting_at(phase, gathered.step, weights)
 
     def _with_start(self, phase: Phase, rewind: Rewind) -> tuple[Phase, bool]:
         """Add the start for nodes without a state. Also tell whether the others keep theirs."""

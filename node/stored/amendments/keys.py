@@ -1,4 +1,4 @@
-"""Owner keys. Only commands read them; a daemon never does."""
+"""Owner keys. A daemon reads one when it needs a signature, and does not keep it."""
 
 from __future__ import annotations
 

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.identity import Identity, verify_signature
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.amendments.drafting import Drafter, NewLength, Request
 from murmura.node.stored.amendments.keys import find_key
+from murmura.node.stored.amendments.running import ask_furthest, ask_standings, daemon_of
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.amendments.chain import Chain, Signed
+from murmura.protocols.amendments.hold import permit_statement
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
 from murmura.protocols.schema import SchemaError
@@ -42,3 +46,24 @@ def extend_stopped(paths: Paths, run_id: RunID, steps: int) -> None:
     )
     key = find_key(chain.owner, [paths.state_dir])
     store.keep(amended_chain(drafter, Request(length=NewLength(steps)), key))
+
+
+def recut_running(paths: Paths, store: Store, key: Identity, say: Callable[[str], None]) -> None:
+    """Recut the running node's pipeline, with the checks of `murmura amend --recut`."""
+    if (daemon := daemon_of(paths)) is None:
+        return
+    chain = store.newest()
+    me = Identity.load(paths.identity).peer_id
+    drafter = Drafter(
+        store=store,
+        chain=chain,
+        daemon=daemon,
+        me=me,
+        members=frozenset(),
+        say=say,
+        standings=ask_standings(daemon),
+        furthest=ask_furthest(daemon),
+        permit=key.sign(permit_statement(chain, me)),
+    )
+    store.keep(amended_chain(drafter, Request(recut=True), key))
+    daemon("amended")

@@ -266,7 +266,7 @@ class Staffing:
 
         Spares join a stage at once. Its other hosts become spares only when all planned ones have its state.
         """
-        moves = {}
+        moves: dict[PeerID, int] = {}
         idle = {status.member.peer: status for status in self._idle()}
         for stage, peers in enumerate(plan.hosts):
             present = self._staying[stage]

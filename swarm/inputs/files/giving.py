@@ -38,7 +38,9 @@ class _Given:
 class GivenFiles:
     """Handles the `files` service. Only files that were offered, or that `copies_of` names, are served."""
 
-    def __init__(self) -> None:
+    def __init__(self, wait_s: Callable[[int], float] = lambda byte_count: 0.0) -> None:
+        """`wait_s` returns how long a chunk of this size must wait for the link."""
+        self._wait_s = wait_s
         self._files: dict[str, _Given] = {}
         self.bytes_given = 0
         self.copies_of: Callable[[str], Iterable[Path]] = lambda sha256: ()
@@ -114,6 +116,8 @@ class GivenFiles:
         if data is None:  # or we would be blamed for corrupt data
             self._files.pop(call.part, None)
             raise Refusal("not-here", "that file has changed here")
+        if wait_s := self._wait_s(len(data)):
+            raise Refusal("busy", "training needs this node's link", wait_s)
         self.bytes_given += len(data)
         return FILES.answer(reply, (as_bytes_tensor(data),))
 

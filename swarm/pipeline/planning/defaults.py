@@ -29,17 +29,25 @@ def _table(work: Workload) -> Table:
         "weights_sha256": None,
         "speeds": Commented(work.stage_speeds or None, "of the stages' machines"),
         "replicas_to_start": Commented(replicas, "of each stage") if replicas > 1 else None,
-        "spares": Commented(True, "further nodes train only if that is faster")
-        if work.model and work.stages > 1
-        else None,
         "microbatches": Commented(work.batch, "microbatches per step"),
         "direct": Commented(
             True, "stages exchange activations directly instead of through one node"
         ),
         "rebalance_s": Commented(300, "how often nodes may move to the slowest stage, in seconds"),
         "activations": activations if work.stages > 1 else None,
+        **_spare_keys(work),
         **_copy_keys(work),
     }
+
+
+def _spare_keys(work: Workload) -> Table:
+    """A built-in model has no copies, so only replicas protect it."""
+    if work.model is None or work.stages == 1:
+        return {}
+    keys = {"spares": Commented(True, "further nodes train only if the run then ends sooner")}
+    if work.may_recut and work.model.lora:
+        keys["auto_recut"] = Commented(True, "the owner's node adds stages when that pays")
+    return keys
 
 
 def _copy_keys(work: Workload) -> Table:

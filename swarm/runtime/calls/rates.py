@@ -65,6 +65,8 @@ class Rates:
         """The operator's allowance is used up, so the node must not serve files or relay."""
         self.heard_s = -math.inf
         """When data was last received from any peer."""
+        self._files_bytes_per_s = math.inf
+        self._files_paced_until_s = self._files_free_s = -math.inf
 
     def limit(self, upload_bytes_per_s: float | None, download_bytes_per_s: float | None) -> None:
         """Replace both limits, also for open streams."""
@@ -74,6 +76,21 @@ class Rates:
             TokenBucket(download_bytes_per_s) if download_bytes_per_s is not None else None
         )
         self.upload_bytes_per_s = upload_bytes_per_s
+
+    def pace_files(self, bytes_per_s: float, seconds: float) -> None:
+        """Keep the uploads of files to this rate for a while, because training needs the link."""
+        self._files_bytes_per_s = bytes_per_s
+        self._files_paced_until_s = trio.current_time() + seconds
+
+    def file_wait_s(self, byte_count: int) -> float:
+        """Return how long a chunk of a file must wait. With 0, it counts as sent."""
+        now_s = trio.current_time()
+        if now_s >= self._files_paced_until_s:
+            return 0.0
+        if now_s < self._files_free_s:
+            return min(self._files_free_s, self._files_paced_until_s) - now_s
+        self._files_free_s = now_s + byte_count / self._files_bytes_per_s
+        return 0.0
 
     @property
     def total_bytes(self) -> int:

@@ -58,6 +58,8 @@ class Workload:
     expected_members: int = 0
     upload_bytes_s: float = 0.0
     stages: int = 0
+    may_recut: bool = False
+    """The run has an owner, who has left the number of stages open."""
     stage_speeds: tuple[float, ...] = ()
     experts: int = 0
     """Per layer of a built-in model."""

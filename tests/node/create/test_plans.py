@@ -223,11 +223,6 @@ def test_packing_does_not_depend_on_the_divisors_of_the_usual_batch():
     assert home_pipeline(2000, 1000, batch=19).run.training.batch == 19
 
 
-@pytest.mark.parametrize(("mbit_s", "warns"), [(20, True), (10_000, False)])
-def test_a_replica_that_would_slow_the_pipeline_draws_a_warning(mbit_s, warns):
-    assert ("one more machine" in warnings(home_pipeline(2000, mbit_s), Topic.MEMBERS)) == warns
-
-
 def test_the_forecast_for_a_model_on_the_hub_says_that_it_omits_the_download():
     planned = plan(LARGE, MACHINES["4090"])
     on_hub = replace(planned.model, hub=LARGE.model, revision="0" * 40)

@@ -17,8 +17,9 @@ from murmura.protocols.pipeline.performance import (
     performance_untrusted,
 )
 from murmura.protocols.validation import Validation
+from murmura.swarm.pipeline.planning.arranging import Arranger
 from murmura.swarm.pipeline.planning.bottleneck import bottleneck_of
-from murmura.swarm.pipeline.planning.recut import best_cut, capacity_of, paying_cut
+from murmura.swarm.pipeline.planning.machines import capacity_of, machines_of
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import stage_specs
 from murmura.swarm.pipeline.stage.throughput import PassTotals, StepMeter
@@ -38,6 +39,7 @@ from testkit.swarm.tiny import tiny_run
 
 PEERS = [SeededSigner(seed).peer_id for seed in range(6)]
 RUN = tiny_run(microbatches=48)
+RUN = dataclasses.replace(RUN, table=dataclasses.replace(RUN.table, direct=True))
 RUN = dataclasses.replace(RUN, model=dataclasses.replace(RUN.model, layers=24, width=256))
 
 
@@ -53,6 +55,16 @@ def reports(*speeds, room=24, link=0.1):
         )
         for n, speed in enumerate(speeds)
     }
+
+
+def best_cut(run, found):
+    return Arranger(run, machines_of(run, found), 1000).best_cut()
+
+
+def speedup_of_recut(found, *, step_s, steps_left):
+    arranger = Arranger(RUN, machines_of(RUN, found, step_s), steps_left, step_s)
+    best = arranger.best(may_recut=True)
+    return None if best.layout == arranger.present else steps_left * step_s / best.seconds
 
 
 def test_one_step_gives_a_speed_and_a_long_wait_does_not_distort_the_shares():
@@ -94,12 +106,17 @@ def test_the_fast_member_keeps_its_place_and_gets_more_layers():
         pytest.param((1, 1), (12, 12), id="one has left"),
         pytest.param((1, 1, 1, None), (6, 6, 6, 6), id="a new one is not timed yet"),
         pytest.param((1, 1, 1, 0.001), (8, 8, 8), id="one is too slow for a stage"),
-        pytest.param((1,) * 6, (8, 8, 8), id="replicas stay"),
         pytest.param((1e9, 1, 1), (20, 2, 2), id="one overstates its speed"),
     ],
 )
 def test_the_stages_follow_the_members(speeds, layers):
     assert best_cut(RUN, reports(*speeds)).layers == layers
+
+
+@pytest.mark.parametrize(("mbit_s", "layers"), [(1000, (8,) * 3), (2, (4,) * 6)])
+def test_replicas_stay_unless_their_all_reduce_is_slow(mbit_s, layers):
+    run = dataclasses.replace(RUN, table=dataclasses.replace(RUN.table, upload_mbit_s=mbit_s))
+    assert best_cut(run, reports(*[1] * 6)).layers == layers
 
 
 def test_memory_limits_a_cut():
@@ -112,9 +129,9 @@ def test_memory_limits_a_cut():
 
 def test_a_recut_is_suggested_only_if_it_pays():
     def suggested(found, steps_left=1000):
-        return paying_cut(RUN, found, step_s=400.0, steps_left=steps_left)
+        return speedup_of_recut(found, step_s=400.0, steps_left=steps_left)
 
-    assert suggested(reports(2, 1, 1))[1] == pytest.approx(4 / 3, rel=0.03)
+    assert suggested(reports(2, 1, 1)) == pytest.approx(4 / 3, rel=0.03)
     assert not suggested(reports(2, 1, 1), steps_left=1)
     assert not suggested(reports(2, 1, 1, link=0.95))
     assert not suggested(reports(1.2, 1, 1))
@@ -136,7 +153,7 @@ def test_no_report_overloads_another_member(message):
     with suppress(RemoteProtocolError):
         found = reports(1, 1, 1, room=10) | {PEERS[3]: performance_untrusted(message)}
         cut = best_cut(RUN, found)
-        paying_cut(RUN, found, step_s=1.0, steps_left=1)
+        speedup_of_recut(found, step_s=1.0, steps_left=1)
         assert sum(cut.layers) == 24
         for layers, hosts in zip(cut.layers, cut.hosts, strict=True):
             assert layers <= 10 or hosts == (PEERS[3],)

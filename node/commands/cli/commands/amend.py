@@ -23,8 +23,7 @@ from murmura.node.commands.cli.options import (
     run_option,
 )
 from murmura.node.commands.create.hub import data_on_disk
-from murmura.node.errors import ConfigError, ControlError, NotRunningError, PermissionRefusedError
-from murmura.node.machine.control.client import open_control
+from murmura.node.errors import ConfigError, PermissionRefusedError
 from murmura.node.machine.host.files import exclusive
 from murmura.node.machine.host.hints import complete_hints
 from murmura.node.machine.host.identity import Identity
@@ -32,6 +31,7 @@ from murmura.node.machine.host.paths import Paths
 from murmura.node.modes import info_of
 from murmura.node.stored.amendments.drafting import Drafter, NewLength, Request
 from murmura.node.stored.amendments.keys import find_key
+from murmura.node.stored.amendments.running import ask_furthest, ask_standings, daemon_of
 from murmura.node.stored.amendments.signing import amended_chain
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.amendments.weights import Daemon, Rewind
@@ -47,14 +47,11 @@ from murmura.protocols.amendments.amendment import CONTINUE
 from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.amendments.disks import Furthest
 from murmura.protocols.amendments.hold import permit_statement
-from murmura.protocols.amendments.standing import Standing, Survey
-from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.amendments.standing import Standing
 from murmura.protocols.ids import PeerID
-from murmura.protocols.schema import decode
 from murmura.protocols.shown import shown
 from murmura.protocols.status.node import NodeStatus
 
-_SILENCE_S: Final = 60.0
 _PEER_OPTIONS: Final = ("allow", "disallow", "ban", "unban")
 _TRAINING_OPTIONS: Final = ("steps", "tokens", "passes", "lr", "data", "recut")
 
@@ -124,7 +121,7 @@ class _Rewind(click.ParamType[Rewind]):
     "--stages",
     type=click.IntRange(1, 1024),
     metavar="N",
-    help="With --recut: the number of stages. [default: one per member, unless all have replicas]",
+    help="With --recut: the number of stages, which then stays. [default: the fastest]",
 )
 @click.option(
     "--force",
@@ -177,7 +174,7 @@ def command(
             key,
         )
         with ExitStack() as stack:
-            if (daemon := _daemon_of(paths)) is None:
+            if (daemon := daemon_of(paths)) is None:
                 stack.enter_context(exclusive(paths.lock))
             elif given.keys() & {*_TRAINING_OPTIONS, "recut"} and "rewind" not in given:
                 _refuse_during_dispute(daemon)
@@ -196,18 +193,6 @@ def command(
             )
             chain = _amend(drafter, _request(given, chain, daemon), signer)
     _show(chain, as_json=as_json)
-
-
-def _daemon_of(paths: Paths) -> Daemon | None:
-    def call(method: str, **params: Any) -> Any:
-        with open_control(paths) as client:
-            return client.call_patiently(method, silence_s=_SILENCE_S, **params)
-
-    try:
-        call("version")
-    except NotRunningError:
-        return None
-    return call
 
 
 def _refuse_during_dispute(daemon: Daemon) -> None:
@@ -288,7 +273,7 @@ def _standings(chain: Chain, daemon: Daemon | None, given: dict[str, Any]) -> tu
         is_needed = bool(given.keys() & _TRAINING_OPTIONS) and chain.original.shares_steps
     if daemon is None or not is_needed:
         return ()
-    return decode(Survey, _ask(daemon, "survey")).standings
+    return ask_standings(daemon)
 
 
 def _furthest(chain: Chain, daemon: Daemon | None, given: dict[str, Any]) -> Furthest | None:
@@ -296,20 +281,7 @@ def _furthest(chain: Chain, daemon: Daemon | None, given: dict[str, Any]) -> Fur
     may_restart = given.keys() & {*_TRAINING_OPTIONS, "rewind"}
     if daemon is None or not (may_restart and info_of(chain.run.mode).stages(chain.run)):
         return None
-    return decode(Furthest, _ask(daemon, "furthest"))
-
-
-def _ask(daemon: Daemon, method: str) -> Any:
-    try:
-        answer = daemon(method)
-    except ControlError as error:
-        if error.code != "unknown-method":
-            raise
-        raise ConfigError(
-            "the running node has an earlier release, which would discard progress",
-            "restart it with `murmura stop` and `murmura run`",
-        ) from error
-    return unpack_untrusted(bytes.fromhex(answer[method]))
+    return ask_furthest(daemon)
 
 
 def _amend(drafter: Drafter, request: Request, key: Identity) -> Chain:
