@@ -337,7 +337,7 @@ class PipelineMode:
             log.warning("%s", self._given_up)
 
     async def _go_back(self) -> None:
-        """Roll back by raising LostMajorityError. If there is nothing on disk to resume from, wait forever.
+        """Roll back by raising LostMajorityError. A host with nothing to resume from waits forever.
 
         The current state is saved first: it is newer than the last checkpoint, and others may have saved the same step.
         """
@@ -350,7 +350,7 @@ class PipelineMode:
         await self._audit_store.save()
         for part in self.parts():
             await self._context.checkpoints.offer(part, resources.compute, last=True)
-        if await self._from_disk() is None:
+        if not peer.ledger.is_spare and await self._from_disk() is None:
             log.warning("the run must roll back, but this node has no checkpoint")
             await trio.sleep_forever()
         self._goes_back = True

@@ -18,6 +18,7 @@ from torch import Tensor
 from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.performance import Performance
+from murmura.protocols.pipeline.settings import PipelineSpec
 from murmura.protocols.validation import Validation
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.kinds.models.registry import model_kind
@@ -31,7 +32,7 @@ from murmura.swarm.pipeline.copies.stored import (
 from murmura.swarm.pipeline.export import best_parameters
 from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.peer import PipelinePeer
-from murmura.swarm.pipeline.planning.arranging import Arranger, recuts_itself
+from murmura.swarm.pipeline.planning.arranging import Arranger, recut_pause_s, recuts_itself
 from murmura.swarm.pipeline.planning.machines import machines_of, present_cut
 from murmura.swarm.pipeline.rearranging import Rearranging
 from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name
@@ -39,6 +40,7 @@ from murmura.swarm.pipeline.transfer.shapes import stage_cut
 from murmura.swarm.results.export.single_file import write_tensors
 from murmura.swarm.runtime.calls import Answer, Incoming
 from murmura.swarm.runtime.calls.endpoints import Endpoint
+from murmura.swarm.runtime.planning.estimates import ASSUMED_UPLOAD_BYTES_S
 from murmura.swarm.runtime.recutting import Gathered, StoredBeyond
 from murmura.swarm.runtime.resources import Resources
 from murmura.swarm.runtime.state.checkpoint import Checkpoint
@@ -153,14 +155,24 @@ class StageRecutter:
     def is_due(self) -> bool:
         ledger = self._peer.ledger
         now_s = trio.current_time()
-        is_training = self._run.first_step < self._step < self._run.training.steps
+        has_begun = self._step > self._run.first_step or bool(self._run.recut_hosts)
+        is_training = has_begun and self._step < self._run.training.steps
         is_in_run = ledger.member is not None and not (ledger.lacks_majority or ledger.leaving)
         is_free = not (ledger.held or self._peer.trainer.halted)
         may_recut = recuts_itself(self._run) and is_training and is_in_run and is_free
         if not may_recut or ledger.view.staffed(self._peer.settings.stages):
             self._staffed_s = now_s
             return may_recut and self._rearranging.prepared_recut is not None
-        return len(ledger.view) > 1 and now_s >= self._staffed_s + _MISSING_HOST_S
+        return len(ledger.view) > 1 and now_s >= self._staffed_s + self._patience_s
+
+    @property
+    def _patience_s(self) -> float:
+        """After a recut, the missing hosts may still be downloading its state."""
+        if self._step > self._run.first_step:
+            return _MISSING_HOST_S
+        link = self._run.settings(PipelineSpec).link_bytes_per_s(None) or ASSUMED_UPLOAD_BYTES_S
+        hosts = sum(map(len, self._run.recut_hosts))
+        return _MISSING_HOST_S + 2 * recut_pause_s(self._run, hosts, link)
 
     async def propose(self, stages: int) -> Recut:
         reports = await self._candidates()

@@ -90,6 +90,9 @@ _PIPELINE: Final = Kind(
     base={"num_hidden_layers": 3, "intermediate_size": 3072},  # a layer exceeds a chunk of 1 MiB
     layer_s=1.0,
 )
+_TWO_STAGES: Final = replace(
+    _PIPELINE, options="--model base --lora 2 --stages 2 --context 16 --batch 2"
+)
 _MIXTURE: Final = Kind(
     mode="moe",
     options="--model base --mode moe --members 3 --context 16 --batch 6",
@@ -151,9 +154,8 @@ KINDS: Final = {
     ),
     **_whole_model_kinds("gossip"),
     "pipeline": _PIPELINE,
-    "pipeline, replicas": replace(
-        _PIPELINE, options="--model base --lora 2 --stages 2 --context 16 --batch 2"
-    ),
+    "pipeline, replicas": _TWO_STAGES.with_keys({"pipeline.spares": None}),
+    "pipeline, spares": _TWO_STAGES,
     "pipeline, all weights": replace(
         _PIPELINE,
         options="--model base --all-weights --stages 2 --context 16 --batch 2",

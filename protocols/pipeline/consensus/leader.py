@@ -479,7 +479,10 @@ class Leader:
                 # Other joins and departures happen with the step's record, or right after it.
                 return self._start_reduce(now_s)
             let_go = self._members.leaving_now(gone)
-            moved = self._members.to_move(now_s, gone | let_go, replicas=self._replicas_needed())
+            if not self.held:  # its hosts are about to leave for the new stages
+                moved = self._members.to_move(
+                    now_s, gone | let_go, replicas=self._replicas_needed()
+                )
             joining = bool(self._members.joiners)
         if gone or let_go or fenced or moved or joining:
             return self._propose_view(now_s, gone, fenced, moved, let_go)

@@ -36,7 +36,7 @@ _DISTRUST_SILENCES: Final = 60
 _ACCUSED_STEPS: Final = 1000
 """A rejected gradient is remembered for this long."""
 _RESERVED_S: Final = 600.0
-"""After a recut, a stage waits this long for the host that it was sized for, before a spare takes it."""
+"""After a recut, a stage waits for its own host until no peer has joined for this long."""
 _FENCE_DOUBLINGS_MAX: Final = 2
 """Kept low: a trainer believes a disputed claim, so its microbatch is not recomputed until the fence (seed 51)."""
 
@@ -55,7 +55,7 @@ class Membership:
         self.joiners: dict[PeerID, JoinWanted] = {}
         self.coverage = Coverage(settings.stages, self.full)
         self.plan: HostPlan | None = None
-        self._reserved_until_s = math.inf
+        self._reserved_until_s = -math.inf
         self._detector = detector
         self._record = Record(index=0, step=0, lead=me, members=())
         self._view = View(())
@@ -83,7 +83,8 @@ class Membership:
         view = record.view
         self._record = record
         self._view = view
-        self._reserved_until_s = min(self._reserved_until_s, now_s + _RESERVED_S)
+        if len(view) > len(before):
+            self._reserved_until_s = now_s + _RESERVED_S
         for member in view.members:
             if member.since == record.index:  # clear any suspicion of its earlier membership
                 self._detector.heard(now_s, member.peer)
@@ -311,12 +312,11 @@ class Membership:
 
     # --- moves ---
 
-    def _is_reserved(self, now_s: float) -> bool:
-        """Return whether the stages are kept for the hosts that a recut has named."""
+    @property
+    def _awaits_recut_hosts(self) -> bool:
         settings = self.settings
         is_recut = bool(settings.hosts_wanted and settings.expected_hosts)
-        is_starting = self._record.step == settings.first_step
-        return is_recut and is_starting and now_s < self._reserved_until_s
+        return is_recut and self._record.step == settings.first_step
 
     def to_move(self, now_s: float, gone: set[PeerID], *, replicas: int) -> dict[PeerID, int]:
         """Choose a member to move at once to a stage that is short of replicas. All members must have reported."""
@@ -325,7 +325,9 @@ class Membership:
         needs_no_donor = self.settings.copies or self._record.step == self.settings.first_step
         if not (leaving or (unstaffed and needs_no_donor)) or gone or self.joiners:
             return {}
-        if len(self.reports) < len(self._view) or self._is_reserved(now_s):
+        if len(self.reports) < len(self._view):
+            return {}
+        if self._awaits_recut_hosts and now_s < self._reserved_until_s:
             return {}
         move = self._staffing.rescue(replicas=replicas, copies=self.settings.copies)
         return dict([move]) if move is not None else {}
@@ -363,7 +365,7 @@ class Membership:
             join = self.joiners[peer]
             if len(members) < MEMBERS_MAX:
                 stage = staffing.stage_for(join)
-                if self._is_reserved(now_s) and not join.insists:
+                if self._awaits_recut_hosts and not join.insists:
                     stage = stage if peer in self.settings.expected_hosts else SPARE
                 member = Member(peer, join.incarnation, stage, index)
                 members.append(member)

@@ -345,7 +345,7 @@ class Copying:
     async def _return_if_due(self, core: Copies) -> None:
         peer = self._peer
         leader = peer.ledger.lead
-        if leader is None or peer.draining or peer.rollback.due.is_set():
+        if leader is None or leader.held or peer.draining or peer.rollback.due.is_set():
             return
         record = core.holdings.situation.record
         if core.must_return and core.holdings.situation.step_max is not None:

@@ -39,6 +39,12 @@ def recuts_itself(run: RunSpec) -> bool:
     return table.auto_recut and table.hosts_wanted > 0 and run.model.lora is not None
 
 
+def recut_pause_s(run: RunSpec, hosts: int, upload_bytes_s: float) -> float:
+    """The owner's node gathers the trained state, and sends all of it to each other host."""
+    vector = sum(gradient_bytes(run, stage) for stage in range(pipeline_of(run).stages))
+    return _RESTART_S + hosts * _RECUT_VECTORS * vector / upload_bytes_s
+
+
 class Arranger:
     """Compares the ways to use some machines. Only `best_cut` allows a stage to lack a host.
 
@@ -135,11 +141,10 @@ class Arranger:
 
     def _pause_s(self, cut: Recut) -> float:
         """Base weights are downloaded beforehand, so only the trained state counts."""
-        vectors = [gradient_bytes(self._run, stage) for stage in range(len(self.present.layers))]
         if cut.layers != self.present.layers:
             peers = [peer for hosts in cut.hosts for peer in hosts]
-            moved_bytes = len(peers) * _RECUT_VECTORS * sum(vectors)
-            return _RESTART_S + moved_bytes / self._slowest_link(peers)
+            return recut_pause_s(self._run, len(peers), self._slowest_link(peers))
+        vectors = [gradient_bytes(self._run, stage) for stage in range(len(cut.layers))]
         return sum(
             _JOIN_S + _JOIN_VECTORS * vector / self._slowest_link((*before, peer))
             for vector, before, after in zip(vectors, self.present.hosts, cut.hosts, strict=True)
@@ -167,7 +172,7 @@ class Arranger:
         yield from self._grown(self.present)
         cut = self.present
         while fewer := list(self._without_one(cut)):
-            yield (cut := min(fewer, key=self._seconds))
+            yield (cut := min(fewer, key=self._doubtful_seconds))
         replaced = cut
         while swaps := list(self._with_one_replaced(replaced)):
             faster = min(swaps, key=self._seconds)
@@ -225,6 +230,11 @@ class Arranger:
 
     def _seconds(self, cut: Recut) -> float:
         return self.step(cut).seconds
+
+    def _doubtful_seconds(self, cut: Recut) -> float:
+        """A replica that has not worked yet must promise as much as a replacement."""
+        untimed = sum(not self._machines[peer].is_timed for peers in cut.hosts for peer in peers)
+        return self._seconds(cut) / (1 - _SAVED_MIN) ** untimed
 
     def _is_like(self, planned: Recut, best: Option) -> bool:
         """Return whether a plan, which may be a peer's, is a possible change of the same kind."""

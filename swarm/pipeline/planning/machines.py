@@ -36,6 +36,7 @@ class Machine:
     """As `Timing.layers_per_second`."""
     upload_bytes_s: float
     capacity: Capacity
+    is_timed: bool = True
     insists: bool = False
     """Its operator has chosen a stage, so it is never made a spare."""
 
@@ -79,6 +80,7 @@ def machines_of(
             speed=speeds[peer],
             upload_bytes_s=links[peer],
             capacity=report.capacity,
+            is_timed=report.timing is not None,
             insists=report.offer is not None and report.offer.insists,
         )
         for peer, report in sorted(reports.items())

@@ -1,0 +1,136 @@
+"""Machines that a pipeline does not need at first: real daemons."""
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from testkit.world.homes import connect_homes
+from testkit.world.kinds import KINDS, Run
+from testkit.world.world import play
+
+pytestmark = pytest.mark.slow
+
+TWO_STAGES = replace(KINDS["pipeline, spares"], speeds=(1.0,)).with_keys({"training.steps": 500})
+RECUTTING = replace(
+    TWO_STAGES,
+    options="--model base --lora 2 --stages 2 --context 16 --batch 12",
+    base={"num_hidden_layers": 6},
+    layer_s=0.3,
+).with_keys({"pipeline.auto_recut": "true", "pipeline.audits": None})
+
+
+def section(node):
+    return node.status().get("services", {}).get("pipeline", {})
+
+
+def copied_step(node):
+    return (section(node).get("copies") or {}).get("step") or 0
+
+
+def stages(node):
+    return len(section(node).get("members_by_stage", ()))
+
+
+async def with_spare(world, kind, flags=""):
+    run = Run(world, kind)
+    owner, host = await run.start(a="", b="")
+    await world.until(lambda: owner.step)
+    await run.join(spare := world.node("c"), owner, flags)
+    await world.until(lambda: spare.progress.role == "spare")
+    return owner, host, spare
+
+
+async def trains_on(world, node, seconds=900):
+    step = node.step
+    await world.until(lambda: node.step > step + 1, seconds)
+    assert not world.errors
+
+
+@pytest.mark.parametrize("lost", ["a", pytest.param("b", marks=pytest.mark.guard)])
+def test_a_spare_replaces_a_killed_host_which_returns_as_a_spare(lost):
+    async def scenario(world):
+        owner, _, spare = await with_spare(world, TWO_STAGES, "--model a-files/first-base")
+        assert sorted(row["role"] for row in section(owner)["members"]) == [
+            "spare",
+            "stage 0",
+            "stage 1",
+        ]
+        await world.until(lambda: copied_step(spare))
+        host = world.node(lost)
+        role = host.progress.role
+        await host.kill()
+        await trains_on(world, spare)
+        assert spare.progress.role == role
+        host.start()
+        await world.until(lambda: host.progress.role == "spare")
+        await trains_on(world, host)
+
+    play(scenario)
+
+
+def test_a_second_spare_follows_the_rollback():
+    async def scenario(world):
+        owner, host, _ = await with_spare(world, TWO_STAGES)
+        await Run(world, TWO_STAGES).join(world.node("d"), owner)
+        await Run(world, TWO_STAGES).join(world.node("e"), owner)
+        others = [world.node(name) for name in "cde"]
+        await world.until(lambda: all(map(copied_step, others)))
+        await world.until(lambda: owner.step > copied_step(owner) + 1)
+        await host.kill()
+        await world.until(lambda: owner.progress.warnings)
+        for node in others:
+            await trains_on(world, node)
+        assert [node.progress.role for node in others].count("spare") == 2
+
+    play(scenario)
+
+
+def test_a_faster_spare_replaces_a_host_without_losing_a_step():
+    async def scenario(world):
+        kind = replace(TWO_STAGES, speeds=(1.0, 0.2, 1.0))
+        owner, slow, spare = await with_spare(world, kind)
+        role = slow.progress.role
+        await world.until(lambda: slow.progress.role == "spare")
+        assert spare.progress.role == role
+        await trains_on(world, slow)
+        assert not owner.progress.warnings
+
+    play(scenario)
+
+
+def test_a_node_that_chooses_its_stage_stays_a_replica():
+    async def scenario(world):
+        connect_homes(world)
+        owner, _, replica = await Run(world, TWO_STAGES).start(a="", b="--stage 1", c="--stage 1")
+        await world.until(lambda: owner.step > 20)
+        assert section(replica)["members_by_stage"] == [1, 2]
+
+    play(scenario)
+
+
+def test_the_owners_node_adds_a_stage_for_a_friend_and_removes_it_again():
+    async def scenario(world):
+        owner, _, friend = await with_spare(world, RECUTTING)
+        await world.until(lambda: friend.progress.role == "stage 2")
+        await world.until(lambda: copied_step(owner) > owner.run.first_step)
+        assert not owner.progress.warnings
+        await friend.kill()
+        await world.until(lambda: stages(owner) == 2)
+        await trains_on(world, owner)
+
+    play(scenario)
+
+
+def test_the_stages_that_an_owner_has_chosen_stay():
+    async def scenario(world):
+        owner, _, friend = await with_spare(world, RECUTTING)
+        await world.until(lambda: friend.progress.role == "stage 2")
+        await trains_on(world, owner)
+        await owner.output("amend --recut --stages 2")
+        await world.until(lambda: stages(owner) == 2 and section(owner).get("recut"))
+        assert "murmura amend --recut" in section(owner)["recut"]["text"]
+        await trio.sleep(150)
+        assert stages(owner) == 2
+
+    play(scenario)
