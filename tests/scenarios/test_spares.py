@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 import trio
 
-from testkit.world.homes import connect_homes
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play
 
@@ -81,7 +80,7 @@ def test_a_second_spare_follows_the_rollback():
         await world.until(lambda: owner.progress.warnings)
         for node in others:
             await trains_on(world, node)
-        assert [node.progress.role for node in others].count("spare") == 2
+        assert all(section(node)["member"] for node in others)
 
     play(scenario)
 
@@ -101,9 +100,8 @@ def test_a_faster_spare_replaces_a_host_without_losing_a_step():
 
 def test_a_node_that_chooses_its_stage_stays_a_replica():
     async def scenario(world):
-        connect_homes(world)
         owner, _, replica = await Run(world, TWO_STAGES).start(a="", b="--stage 1", c="--stage 1")
-        await world.until(lambda: owner.step > 20)
+        await world.until(lambda: owner.step > 8)
         assert section(replica)["members_by_stage"] == [1, 2]
 
     play(scenario)

@@ -17,7 +17,7 @@ from testkit.swarm.tiny import tiny_run
 
 PEERS = peer_ids(8)
 A, B, C, D, E, F = PEERS[:6]
-HOME, LAN = 2.5e5, 1e9
+HOME, LAN = 4e5, 1e9
 ROOM = Capacity(first=24, middle=24, last=24, only=24)
 RUN = tiny_run(microbatches=48)
 RUN = replace(
@@ -36,7 +36,7 @@ def machines(*further, link=HOME):
     return [Machine(peer=PEERS[n], **usual | each) for n, each in enumerate(changes)]
 
 
-def best(group, *, run=RUN, steps=10_000, may_recut=False, planned=None):
+def best(group, *, run=RUN, steps=100_000, may_recut=False, planned=None):
     return Arranger(run, group, steps).best(may_recut=may_recut, planned=planned).layout
 
 
@@ -51,7 +51,8 @@ def test_one_replica_does_not_help_three_equal_stages():
 
 def test_a_slow_replica_becomes_a_spare_unless_it_was_asked_for():
     assert best(machines({"stage": 1, "is_timed": False})) == PRESENT
-    assert best(machines({"stage": 1, "insists": True})).hosts[1] == (B, D)
+    insisting = {"stage": 1, "insists": True}
+    assert best(machines(insisting, insisting)).hosts[1] == (D, E)
     run = replace(RUN, table=replace(RUN.table, replicas_to_start=2))
     replicas = machines({"stage": 0}, {"stage": 1}, {"stage": 2})
     assert list(map(len, best(replicas, run=run).hosts)) == [2, 2, 2]
