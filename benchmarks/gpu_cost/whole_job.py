@@ -12,7 +12,7 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import HuggingFaceSpec
 from murmura.swarm.inputs.models.footprint import trained_parameters
-from murmura.swarm.pipeline.planning.timing import Hosts, step_time
+from murmura.swarm.pipeline.planning.timing import step_time
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 from testkit.devices.costs import Card
 
@@ -34,7 +34,7 @@ def pipeline_hours(run: RunSpec, traced: Figures) -> Figures:
     """Assume that every stage is like the traced one, and that no audit delays the end."""
     stages = pipeline_of(run).stages
     model = run.model.require(HuggingFaceSpec)
-    step = step_time(run, [Hosts(1, 1e3 * traced["rows"] / traced["ms"], _LINK_BYTES_S)] * stages)
+    step = step_time(run, stages, [1e3 * traced["rows"] / traced["ms"]] * stages, _LINK_BYTES_S)
     steps = run.training.steps
     training_s = steps * step.seconds
     job_s = job_seconds(run, training_s, stages, Hardware(FlopRate.of_gpu()))

@@ -35,7 +35,7 @@ _MEASURE_AGAIN_S: Final = 3600.0
 _IDLE_SHARE: Final = 0.5
 _PACED_STEPS: Final = 2
 _SETTLE_S: Final = 60.0
-"""Friends tend to join together, and should cause one recut."""
+"""Peers tend to join together, and should cause one recut."""
 
 
 class Rearranging:

@@ -18,7 +18,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted
 from murmura.swarm.pipeline.planning.machines import Machine, further_machine, present_cut
 from murmura.swarm.pipeline.planning.recut import recuts
-from murmura.swarm.pipeline.planning.timing import Hosts, gradient_bytes, stage_costs, step_time
+from murmura.swarm.pipeline.planning.timing import Hosts, gradient_bytes, stage_costs, step_time_of
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 from murmura.swarm.runtime.planning.estimates import StepTime
 
@@ -131,7 +131,7 @@ class Arranger:
         for peers, cost in zip(cut.hosts, stage_costs(run), strict=True):
             speed = statistics.fmean(self._machines[peer].speed for peer in peers)
             stages.append(Hosts(len(peers), samples * speed / cost, self._slowest_link(peers)))
-        return step_time(run, stages)
+        return step_time_of(run, stages)
 
     def option(self, cut: Recut) -> Option:
         is_measured = cut == self.present and self._step_s

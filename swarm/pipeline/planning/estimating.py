@@ -10,24 +10,22 @@ from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.pipeline.planning.arranging import Arranger, recuts_itself
 from murmura.swarm.pipeline.planning.machines import Machine, further_machine
-from murmura.swarm.pipeline.planning.timing import Hosts, load, stage_costs, step_time
+from murmura.swarm.pipeline.planning.timing import load, load_of, stage_costs, step_time
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
-from murmura.swarm.runtime.planning.estimates import Estimate, MemberSpeed, replicas_by_part
+from murmura.swarm.runtime.planning.estimates import Estimate, MemberSpeed
 
 
 def estimate(run: RunSpec, nodes: int, speed: MemberSpeed) -> Estimate:
     """Estimate a pipeline on this many members, arranged as running ones would be."""
     table = run.settings(PipelineSpec)
     if not 0 < table.hosts_wanted * table.stages <= nodes:
-        replicas = replicas_by_part([1 / rate for rate in speed.part_rates], nodes)
-        stages = zip(replicas, speed.part_rates, strict=True)
-        step = step_time(run, [Hosts(count, rate, speed.upload_bytes_s) for count, rate in stages])
-        return Estimate.of_steps(run, nodes, speed, load(run, replicas), step)
+        step = step_time(run, nodes, speed.part_rates, speed.upload_bytes_s)
+        return Estimate.of_steps(run, nodes, speed, load(run, nodes), step)
     hosts = _hosts(run, speed)
     spares = [further_machine(hosts, number) for number in range(nodes - len(hosts))]
     arranger = Arranger(run, [*hosts, *spares], run.training.steps - run.first_step)
     best = arranger.best(may_recut=bool(spares) and recuts_itself(run))
-    step_load = load(arranger.run_with(best.layout), [len(peers) for peers in best.layout.hosts])
+    step_load = load_of(arranger.run_with(best.layout), [len(peers) for peers in best.layout.hosts])
     found = Estimate.of_steps(run, best.trainers, speed, step_load, arranger.step(best.layout))
     return replace(found, seconds=found.seconds + best.pause_s, active_nodes=best.trainers)
 

@@ -23,6 +23,7 @@ from murmura.swarm.runtime.planning.estimates import (
     ASSUMED_ROUND_TRIP_S,
     StepLoad,
     StepTime,
+    replicas_by_part,
 )
 
 _COMMIT_ROUND_TRIPS: Final = 2.5
@@ -49,7 +50,22 @@ def stage_costs(run: RunSpec) -> tuple[float, ...]:
     return tuple(cost_of(pipeline.model, stage_cut(run, s)) for s in range(pipeline.stages))
 
 
-def load(run: RunSpec, replicas: Sequence[int]) -> StepLoad:
+def load(run: RunSpec, nodes: int) -> StepLoad:
+    """Like `load_of`, if all these nodes host stages."""
+    return load_of(run, replicas_by_part(stage_costs(run), nodes))
+
+
+def step_time(run: RunSpec, nodes: int, rates: Sequence[float], upload_bytes_s: float) -> StepTime:
+    """Like `step_time_of`, if all these nodes host stages.
+
+    Args:
+      rates: One host's samples per second at each stage.
+    """
+    stages = zip(replicas_by_part([1 / rate for rate in rates], nodes), rates, strict=True)
+    return step_time_of(run, [Hosts(count, rate, upload_bytes_s) for count, rate in stages])
+
+
+def load_of(run: RunSpec, replicas: Sequence[int]) -> StepLoad:
     """Return the load of one step on the busiest node, given each stage's number of hosts."""
     return StepLoad(
         samples=run.training.batch,
@@ -64,7 +80,7 @@ def pushed_bytes(run: RunSpec, replicas: Sequence[int]) -> list[float]:
     return [step_bytes * uploads for uploads in _uploads(run, replicas)]
 
 
-def step_time(run: RunSpec, stages: Sequence[Hosts]) -> StepTime:
+def step_time_of(run: RunSpec, stages: Sequence[Hosts]) -> StepTime:
     """Forecast a step."""
     pipeline = pipeline_of(run)
     passes_s = [pipeline.samples / hosts.samples_per_s for hosts in stages]

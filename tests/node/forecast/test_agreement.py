@@ -161,6 +161,8 @@ def test_the_earlier_hooks_of_a_mode_give_the_same_estimate(mode, own_data):
     }
     earlier = replace(info_of(mode), estimate=None, **hooks[mode])
     run = drafted(mode, own_data=own_data).run()
+    if mode == "pipeline":  # those hooks cannot describe spares
+        run = replace(run, table=replace(run.table, spares=False))
     hardware = Hardware(FlopRate.of_cpu(4))
     assert earlier.estimator(run, 4, hardware.speed(run)) == estimate(run, hardware, 4)
 

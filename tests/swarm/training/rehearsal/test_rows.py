@@ -6,7 +6,6 @@ from pathlib import Path
 import pytest
 
 from murmura.node.modes import info_of
-from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run.training import RehearsalSpec
 from murmura.swarm.inputs.data.corpus.samplers import count_targets
 from murmura.swarm.inputs.tokenizers.loading import load_tokenizer
@@ -60,8 +59,7 @@ def test_the_forecasts_of_a_pipeline_include_the_base_model(run_with):
     for ours, other in zip(info.forecast(run), info.forecast(plain), strict=True):
         assert ours.device_bytes == other.device_bytes + 2 * ours.parameters
         assert ours.activation_bytes_min > other.activation_bytes_min
-    hosts = [1] * pipeline_of(run).stages
-    assert load(run, hosts).sent_bytes > 1.3 * load(plain, hosts).sent_bytes
+    assert load(run, 3).sent_bytes > 1.3 * load(plain, 3).sent_bytes
 
 
 def test_half_of_the_rows_have_the_system_message_of_shared_data(run_with, tmp_path):
