@@ -160,7 +160,8 @@ class MoeMode:
     ) -> None:
         founds = await self._context.founding()
         await self._wait_for_a_member()
-        if not founds and self._peer is None and self._run.amendment is None:
+        is_new_phase = self._run.amendment is not None and not self._run.continues
+        if not (founds or is_new_phase) and self._peer is None:
             await self._sparing.wait_until_needed(resources.caller)
         self._context.checkpoints.retain((FINAL_PART, *checkpoint_parts(self._run)))
         await self._store_inventory(None)
@@ -171,6 +172,7 @@ class MoeMode:
             await trio.sleep_forever()
         if self._peer is None:  # after a restart, this node's own state would count as taken
             self._capacity = await find_capacity(self._context, resources.compute, self._device)
+            self._capacity *= not self._sparing.only_collects
         else:
             self._peer.server.experts.clear()  # the previous trunk would keep them in memory
         parts = 1 + self._experts
@@ -529,7 +531,7 @@ class MoeMode:
                 not self._context.options.train or self._returning_s > 0 or self._nodes_missing > 0
             ),
             warnings=(*trunk.warnings, *of_experts),
-            only_follows=self._sparing.has_waited and not trunk.samples_trained,
+            only_follows=self._sparing.only_collects and not trunk.samples_trained,
         )
         if self._outcome is None:
             return progress

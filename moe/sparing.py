@@ -62,7 +62,8 @@ class Sparing:
         self._tested_s = -math.inf
         self.reported: Pace | None = None
         """The members' pace, while this node is a spare."""
-        self.has_waited = False
+        self.only_collects = False
+        """It has been a spare until the end, so moving experts to it would only delay its result."""
 
     def wire(self) -> dict[str, Endpoint]:
         return PACE.serve(self._answer) | link_test_wire()
@@ -99,6 +100,7 @@ class Sparing:
         try:
             pace = await PACE.ask(caller, member, Pace())
             if not pace.is_complete:
+                self.only_collects = bool(self.reported) and pace.step >= context.run.training.steps
                 return 0.0
             if not pace.samples_per_second:
                 return _WAIT_S
@@ -113,7 +115,6 @@ class Sparing:
         if self.reported is None:
             log.info("this node is a spare: calls to its experts would slow the run down")
         self.reported = pace
-        self.has_waited = True
         return _ASK_S
 
     async def _test_link(self, caller: Caller, member: PeerID) -> None:

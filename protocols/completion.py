@@ -96,7 +96,7 @@ class Barriers:
         working = _working(own, members)
         collecting = {peer for peer, report in members.items() if report.collecting} - working
         self.awaited = working | collecting
-        since_s = self._collected_s if collecting else self._finished_s
+        since_s = self._collected_s if collecting or self._renewals else self._finished_s
         return not self.awaited or now_s >= since_s + self._wait_s
 
     def _is_over(self, own: CompletionReport, members: Mapping[PeerID, CompletionReport]) -> bool:

@@ -220,12 +220,12 @@ class Completion:
         only_follows = progress.only_follows or has_nothing
         stored = self.resting_with if self._machine.pausing.is_resting else ""
         is_training = self._machine.config.train and not self.is_finished
-        is_replicating = training is not None and training.is_replicating()
+        is_busy = is_training or (training is not None and training.is_replicating())
         return CompletionReport(
             phase=run.phase_id if run else None,
             finished=self.is_finished or bool(stored),
-            working=is_active and ((is_training and not only_follows) or is_replicating),
-            collecting=is_active and (self._is_collecting or (is_training and only_follows)),
+            working=is_active and is_busy and not only_follows,
+            collecting=is_active and (self._is_collecting or (is_busy and only_follows)),
             final=self.final_sha256 or stored,
         )
 
