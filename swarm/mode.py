@@ -311,6 +311,7 @@ class Progress:
             "diverged": self.diverged,
             "warnings": list(self.warnings),
             "disputed": self.disputed,
+            "only_follows": self.only_follows,
         }
 
 

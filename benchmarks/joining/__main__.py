@@ -23,6 +23,7 @@ from benchmarks.affinity import simulation_pool
 from benchmarks.bounds import Record, judge, report_and_exit
 from benchmarks.joining.cases import FRIENDS, JOBS
 from benchmarks.joining.figures import Outcomes, figures
+from benchmarks.joining.six_hosts import measure as measure_six_hosts
 from benchmarks.joining.stand_in import write_stand_ins
 from benchmarks.joining.trial import run_trial
 from murmura.swarm.runtime.system.calls import usable_cores
@@ -72,7 +73,9 @@ def _measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     ]
     cells.sort(key=lambda cell: -FRIENDS[cell[1]].count if cell[1] else 0)  # the longest first
     with simulation_pool(options.jobs) as pool:
-        six_hosts = pool.submit(_six_hosts, options.seed) if _SIX_HOSTS in options.only else None
+        six_hosts = (
+            pool.submit(measure_six_hosts, options.seed) if _SIX_HOSTS in options.only else None
+        )
         pending = {
             (job, friends): pool.submit(
                 run_trial,
@@ -94,10 +97,6 @@ def _measure(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
             **figures(outcomes),
             **(six_hosts.result() if six_hosts else {}),
         }
-
-
-def _six_hosts(seed: int) -> dict[str, Any]:
-    return {}
 
 
 if __name__ == "__main__":

@@ -13,7 +13,6 @@ class WorkloadStatus(RoundSizeStatus, total=False):
     run_samples_done: int
     alone_samples_per_second: float | None
     standby_until_step: int | None
-    another_machine_saves: float | None
 
 
 class DefenceStatus(TypedDict, total=False):

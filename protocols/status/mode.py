@@ -32,6 +32,7 @@ class ProgressStatus(TypedDict, total=False):
     diverged: bool
     warnings: list[str]
     disputed: bool
+    only_follows: bool
 
 
 class ValidationStatus(TypedDict, total=False):

@@ -357,6 +357,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
                 }
                 for item in self._context.checkpoints.abandoned
             ],
+            "another_machine_saves": peer.offering.another_saves() if peer.offering else None,
             "repairs": peer.sync.repairs,
             "steps_trained": self._steps_trained,
             "bytes_exchanged": exchanged,

@@ -19,12 +19,13 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.shown import duration
 from murmura.swarm.collective.host_work import state_bytes
 from murmura.swarm.collective.speeds import Speeds
-from murmura.swarm.collective.timing import exchange_seconds
+from murmura.swarm.collective.timing import exchange_seconds, round_bytes
 from murmura.swarm.mode import RunContext
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming
 from murmura.swarm.runtime.calls.endpoints import Endpoint
 from murmura.swarm.runtime.calls.link_test import link_test_wire, time_link
 from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.planning.estimates import ASSUMED_UPLOAD_BYTES_S
 
 log = logging.getLogger(__name__)
 
@@ -64,12 +65,24 @@ class Offering:
     async def answer(self, incoming: Incoming, offer: Offer) -> Decision:
         return self._core.planning.admission.answer(trio.current_time(), incoming.peer, offer)
 
+    def another_saves(self) -> float | None:
+        """See `Admission.another_saves`. A lone member has measured no link, and assumes a home's."""
+        admission = self._core.planning.admission
+        if (group := admission.group) is None:
+            return None
+        members = len(group.costs)
+        upload_bytes_s = ASSUMED_UPLOAD_BYTES_S
+        if group.link_s:
+            upload_bytes_s = round_bytes(self._run, members) / group.link_s
+        download_s = state_bytes(self._run, members) / upload_bytes_s
+        exchange_s = exchange_seconds(self._run, upload_bytes_s, latency_s=0.0)
+        return round(admission.another_saves(group, download_s, exchange_s), 2)
+
     async def may_fetch(self, wanted: FetchState) -> bool:
         """Return False if the members must be polled again first, because time has passed."""
         planning = self._core.planning
-        has_share = self._core.state.ready and planning.assignment.plan.share_of(
-            planning.assignment.name
-        )
+        assignment = planning.assignment
+        has_share = self._core.state.ready and assignment.plan.share_of(assignment.name)
         if has_share or wanted.contest or wanted.repairs:
             return True
         if trio.current_time() >= self._expires_s:

@@ -98,9 +98,9 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
             defence=lambda: self.defence,
         )
         self.speeds = Speeds(context, resources, replica, workload, self._start)
-        self._offering = None
+        self.offering = None
         if isinstance(workload, PlannedWorkload) and replica.spec.spares:
-            self._offering = Offering(context, resources.caller, workload.core, self.speeds)
+            self.offering = Offering(context, resources.caller, workload.core, self.speeds)
         self._rounds = [Round() for _ in replica.histories]
         for fragment in list(replica.maybe_submitted):
             _, self._rounds[fragment].proposal = replica.maybe_submitted.pop(fragment)
@@ -355,7 +355,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         )
 
     async def _fetch(self, wanted: events.FetchState) -> None:
-        if self._offering is None or await self._offering.may_fetch(wanted):
+        if self.offering is None or await self.offering.may_fetch(wanted):
             self._driver.feed(await self.sync.fetch(wanted))
         else:
             now_s = trio.current_time()
@@ -409,7 +409,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
     def wire(self) -> dict[str, Endpoint]:
         """Return the services that members call."""
         own = COLLECTIVE.serve(self.answer) | SEATS.serve(self.speeds.answer)
-        own |= self._offering.wire() if self._offering else {}
+        own |= self.offering.wire() if self.offering else {}
         return {**own, **self.averager.wire(), **self.sync.wire(), **self.defence.wire()}
 
     @COLLECTIVE.handler

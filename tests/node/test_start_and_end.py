@@ -101,7 +101,9 @@ def test_a_job_without_its_export_stops_the_node_and_fails(tmp_path, monkeypatch
 
     async def script(world):
         node, service = await start(world, "one")
-        world.nursery.start_soon(node.machine.services.keep_running, Completion(node))
+        world.nursery.start_soon(
+            node.machine.services.keep_running, Completion(node, lambda: {"last_contacts": []})
+        )
         world.nursery.start_soon(job.run, node)
         await trio.sleep(5)
         assert node.machine.lifecycle.takes_work
@@ -137,7 +139,9 @@ def test_a_job_neither_exports_nor_exits_while_a_run_is_queued(tmp_path, monkeyp
 
     async def script(world):
         node, service = await start(world, "one")
-        world.nursery.start_soon(node.machine.services.keep_running, Completion(node))
+        world.nursery.start_soon(
+            node.machine.services.keep_running, Completion(node, lambda: {"last_contacts": []})
+        )
         await until(service, finished)
         with monkeypatch.context() as patch:
             patch.setattr(service._mode, "progress", lambda: Progress(finished=False))

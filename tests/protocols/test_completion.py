@@ -55,3 +55,17 @@ def test_members_with_different_final_models_wait_until_they_agree():
     barriers = Barriers(60, trains=True)
     assert not barriers.may_collect(0, ours, {A: theirs})
     assert barriers.may_collect(1, theirs, {A: theirs, B: DONE})
+
+
+def test_a_download_that_advances_renews_the_time_to_leave_but_not_for_ever():
+    def left_s(bytes_per_s, until_s):
+        barriers = Barriers(60, trains=True)
+        assert barriers.may_collect(0, EXPORTING, {A: replace(IDLE, collecting=True)})
+        for now_s in range(10_000):
+            if barriers.may_leave(now_s, DONE, {A: EXPORTING}, bytes_per_s * min(now_s, until_s)):
+                return now_s
+        return None
+
+    assert left_s(500, 10_000) == 60
+    assert left_s(100_000, 200) == 300
+    assert 2000 < left_s(100_000, 10_000) < 3000

@@ -134,10 +134,10 @@ def permanent_services(
     yield participation.allowlist
     yield participation.joining
     yield participation.names
-    yield Presence(participation)
+    yield (presence := Presence(participation))
     yield Crediting(participation)
     yield Recording(participation)
-    yield (completion := Completion(participation))
+    yield (completion := Completion(participation, presence.status))
     yield Reaching(machine, participation.caller)
     yield punching
     if relay := participation.membership.relay:

@@ -10,7 +10,6 @@ from typing import Final
 import trio
 
 from murmura.node.daemon.amendments.service import Amendments
-from murmura.node.daemon.monitoring.presence import Presence
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.service import TrainingService
 from murmura.node.machine.host.logs import DETAIL
@@ -28,7 +27,7 @@ from murmura.protocols.formats import Format, flag
 from murmura.protocols.ids import PeerID
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.shown import counted, duration
-from murmura.protocols.status.services import CompletionSection
+from murmura.protocols.status.services import CompletionSection, PresenceSection
 from murmura.swarm.runtime.calls import CALL_FAILURES, Answer, Incoming
 from murmura.swarm.runtime.calls.endpoints import SHORT
 from murmura.swarm.runtime.calls.rpc import Rpc
@@ -46,11 +45,18 @@ _DIAL_S: Final = 5.0
 
 
 class Completion:
-    """Tells members whether this node needs them. It asks them only at the end."""
+    """Tells members whether this node needs them. It asks them only at the end.
+
+    Args:
+      presence: returns what is known of absent members.
+    """
 
     name = SERVICE
 
-    def __init__(self, participation: Participation) -> None:
+    def __init__(
+        self, participation: Participation, presence: Callable[[], PresenceSection]
+    ) -> None:
+        self._presence = presence
         self._machine = participation.machine
         self._participation = participation
         self.abandoned: list[str] = []
@@ -164,15 +170,12 @@ class Completion:
 
     def _awaits_redial(self, now_s: float) -> bool:
         """Tell whether an absent member may have finished first, and has had no time to dial us."""
-        presence = self._machine.services.find(Presence)
         redialled_s = self._started_s + self._machine.config.isolated_after_s + _DIAL_S
-        if now_s >= redialled_s or not (
-            presence and self._participation.progress().samples_trained
-        ):
+        if now_s >= redialled_s or not self._participation.progress().samples_trained:
             return False
         return any(
             contact["may_be_further"] and contact["seconds_ago"] > now_s - self._started_s
-            for contact in presence.status()["last_contacts"]
+            for contact in self._presence()["last_contacts"]
         )
 
     async def _until(

@@ -89,7 +89,7 @@ def plan_for(
     if found.scaling:
         speedup = found.scaling.speedup * (hardware.alone_samples_per_second(run) / alone)
     combined = info_of(run.mode).node_forecast
-    parts = (combined(run, nodes),) if combined else forecasts(run)
+    parts = (combined(run, found.active_nodes or nodes),) if combined else forecasts(run)
     placed = _placed(parts, hardware.memory)
     fitting = [memory.holds(least_need(run, part, memory)) for part, memory in placed]
     return Plan(

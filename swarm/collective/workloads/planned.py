@@ -34,17 +34,14 @@ from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.core import Trained
 from murmura.protocols.ids import PeerID
 from murmura.protocols.status.collective import WorkloadStatus
-from murmura.swarm.collective.host_work import state_bytes
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.replica.rounds import Mean
-from murmura.swarm.collective.timing import exchange_seconds, round_bytes
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.collective.workloads.prefetch import Prefetch
 from murmura.swarm.collective.workloads.throughput import Throughput
 from murmura.swarm.inputs.data.shards.feed import NEXT_SHARDS
 from murmura.swarm.mode import NotReadyError, Progress, RunContext
 from murmura.swarm.runtime.averaging.all_reduce import Averager
-from murmura.swarm.runtime.planning.estimates import ASSUMED_UPLOAD_BYTES_S
 from murmura.swarm.training.learner.model import TrainedBatch
 from murmura.swarm.training.learner.sample import SECONDS_MAX as SAMPLE_SECONDS_MAX
 
@@ -186,20 +183,7 @@ class PlannedWorkload(Workload):
             "local_steps": -(-share.target // share.batch) if share else None,
             "round_seconds": round(plan.round_s, 3) if share else None,
             "standby_until_step": self._roster.standby_until or None,
-            "another_machine_saves": self._another_saves(),
         }
-
-    def _another_saves(self) -> float | None:
-        """A lone member has measured no link, and assumes a home's."""
-        if (group := self._admission.group) is None:
-            return None
-        members = len(group.costs)
-        upload_bytes_s = ASSUMED_UPLOAD_BYTES_S
-        if group.link_s:
-            upload_bytes_s = round_bytes(self._run, members) / group.link_s
-        download_s = state_bytes(self._run, members) / upload_bytes_s
-        exchange_s = exchange_seconds(self._run, upload_bytes_s, latency_s=0.0)
-        return round(self._admission.another_saves(group, download_s, exchange_s), 2)
 
     @property
     def _is_shared(self) -> bool:

@@ -16,6 +16,7 @@ from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.forecast import cpu_speed
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.job import job_seconds
+from murmura.node.stored.forecast.joining import RunState
 from murmura.node.stored.forecast.plan import plan_for
 from murmura.node.stored.forecast.requirements import Storage
 from murmura.protocols.run import HuggingFaceSpec
@@ -141,6 +142,6 @@ def test_join_states_the_same_time_as_train(monkeypatch, tmp_path, flops, flags)
     run, choices = tuning(1000)
     found = replace(findings(MODEL), machine=FounderMachine.read(config, 2, tmp_path))
     founder, *_ = duration_advice(run, choices, found)
-    costs = "\n".join(lending._costs(run, config, Storage(0, checkpoint_bytes=0)))
+    costs = "\n".join(lending._costs(run, RunState(), config, Storage(0, checkpoint_bytes=0)))
     time = re.search(r"Time: about (.*) in all", costs)[1]
     assert founder.endswith(f"or {time} with 20 Mbit/s of upload")

@@ -16,6 +16,7 @@ from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.forecast.cards import card_named
 from murmura.node.stored.forecast.comparison import plans
 from murmura.node.stored.forecast.hardware import FlopRate
+from murmura.node.stored.forecast.joining import RunState
 from murmura.node.stored.forecast.plan import plan_for
 from murmura.node.stored.forecast.requirements import Storage
 from murmura.protocols.notes import Level, Topic
@@ -188,7 +189,9 @@ def test_only_a_run_that_can_wait_for_members_gets_a_failover(options, seconds, 
 
 def test_join_forecasts_the_disk_as_train_does():
     planned = plan(FAQ, MACHINES["4090"])
-    needs = next(lending._costs(planned.run, NodeConfig(), Storage(0, checkpoint_bytes=1)))
+    needs = next(
+        lending._costs(planned.run, RunState(), NodeConfig(), Storage(0, checkpoint_bytes=1))
+    )
     size = re.search(r"Disk: about (.* GB)", needs)[1]
     assert any(size in note for note in planned.notes if note.topic is Topic.DISK)
 
@@ -196,7 +199,7 @@ def test_join_forecasts_the_disk_as_train_does():
 def test_join_forecasts_the_disk_for_the_largest_download():
     run = plan(FAQ, MACHINES["4090"], stages=3, rank=16).run
     storage = Storage(10**9, checkpoint_bytes=0, download_bytes_max=3 * 10**9)
-    needs = next(lending._costs(run, NodeConfig(), storage))
+    needs = next(lending._costs(run, RunState(), NodeConfig(), storage))
     assert needs.endswith("Download: 1.0 GB to 3.0 GB, and the data. Disk: about 3.0 GB.")
 
 

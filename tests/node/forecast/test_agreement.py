@@ -88,7 +88,7 @@ def test_a_node_announces_the_traffic_that_plan_gives(planned, monkeypatch, mode
     monkeypatch.setattr(
         "murmura.node.stored.forecast.hardware.gpu_products", lambda _: ["Tesla T4"]
     )
-    draft = drafted(mode, MIXTURE, tokens=10**11)
+    draft = drafted(mode, MIXTURE, tokens=10**11, members=3 * (mode == "moe"))
     plan = planned(draft, "--nodes 3 --gpu T4")
     day_gb = re.search(r"roughly ([\d.]+) GB per day", expected_traffic(draft.run(), ONE_CORE))[1]
     assert float(day_gb) == pytest.approx(2 * plan["sent_bytes_per_day"] / 1e9, abs=0.5)

@@ -72,15 +72,16 @@ def test_any_reports_give_a_valid_plan_in_any_order(seeds):
     for seed in seeds:
         rng = random.Random(seed)
         steps, batch = (rng.choice((1, 8, 1000, 1 << 24)) for _ in range(2))
-        budget = Budget(steps, batch, rng.choice(list(RECIPES.values())))
+        budget = Budget(steps, batch, rng.choice(list(RECIPES.values())), spares=seed % 2 == 1)
         names = NAMES[: rng.choice((1, 2, 2, 3, 5, 8, MEMBERS_MAX))]
         plan = random_plan(rng, budget, names)
         for _ in range(3):
             before, version = plan, plan.version + rng.randint(0, 2)
             reports = {name: random_report(rng) for name in names}
-            rates, plan = next_plan(budget, before, version, reports)
+            open_s = budget.spares * rng.choice((0.0, 1.0, 1e8))
+            rates, plan = next_plan(budget, before, version, reports, open_s=open_s)
             assert (rates, plan) == next_plan(
-                budget, before, version, dict(reversed(reports.items()))
+                budget, before, version, dict(reversed(reports.items())), open_s=open_s
             ), seed
             assert math.isfinite(rates.rate + rates.momentum), seed
             raw = to_bytes(plan)

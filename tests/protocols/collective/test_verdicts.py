@@ -61,3 +61,10 @@ def test_one_liar_does_not_say_where_the_run_is() -> None:
     assert step_of({peer(1): status(10), peer(2): status(12), peer(3): status(10**9)}) == 12
     assert step_of({peer(1): status(10), peer(2): status(10**9)}) == 10
     assert step_of({peer(1): PeerStatus(0, ())}) == 0
+
+
+def test_of_two_final_models_the_earlier_stays_whatever_its_version() -> None:
+    for version in (MINE.version - 1, MINE.version, MINE.version + 1):
+        found = {peer(0): FragmentStatus(version, FORK.lines, 0)}
+        assert judge(OWN, MINE, found, counts=True, finished_first={peer(0): True})
+        assert not judge(OWN, MINE, found, counts=True, finished_first={peer(0): False})

@@ -163,3 +163,20 @@ def test_a_newcomer_need_not_wait_for_the_first_regular_push():
 def test_a_recipe_needs_one_model():
     with pytest.raises(SchemaError, match="one_model"):
         GossipSpec(recipe="pretraining")
+
+
+@pytest.mark.parametrize(
+    ("owner", "is_sound", "low", "high"),
+    [(THIRD, True, 880, 900), (None, True, 450, 550), (THIRD, False, 100, 100)],
+)
+def test_only_an_owner_with_sound_models_counts_for_eight_times_our_work(
+    owner, is_sound, low, high
+):
+    roster = roster_of()
+    roster.owner = lambda: owner
+    roster.judge(THIRD, is_sound=is_sound)
+    tally = Tally(roster, total=TOTAL, chunk=10)
+    for step in range(1, 11):
+        tally.trained(10)
+        tally.claimed(THIRD, 80, position=90 * step, is_neighbour=False)
+    assert low <= tally.position <= high

@@ -1,0 +1,116 @@
+"""Who joins a collective run with spares, and how a lone member's rounds make room for a download."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from murmura.protocols.collective.adaptive.admission import Offer
+from murmura.protocols.collective.adaptive.planning import adaptive_collective
+from murmura.protocols.collective.forecast import Group, trainers_needed
+from murmura.protocols.collective.plan import WorkReport, member_name
+from murmura.protocols.collective.planner import first_plan, is_open_ended, next_plan
+from murmura.protocols.collective.recipe import RECIPES, Budget, Cost
+from murmura.protocols.collective.settings import CollectiveSpec
+from murmura.protocols.collective.state import PeerOptions
+from testkit.fakes.signer import SeededSigner
+
+OWNER, *FRIENDS = (SeededSigner(seed).peer_id for seed in range(13))
+BUDGET = Budget(1000, 8, RECIPES["fine-tuning"], spares=True)
+EQUAL = Offer(download_s=200.0, exchange_s=80.0, sample_s=1.0)
+
+
+def lone_plan(step, **options):
+    plan = first_plan(BUDGET, step - 1)
+    return next_plan(BUDGET, plan, step, {member_name(OWNER): WorkReport(sample_s=1.0)}, **options)[
+        1
+    ]
+
+
+def admission_at(step):
+    """Return that of a lone owner who needs a second for a sample, in a round that is open."""
+    spec = CollectiveSpec(recipe="fine-tuning", spares=True)
+    core = adaptive_collective(OWNER, spec, BUDGET, PeerOptions(rng=random.Random(0), founds=True))
+    core.state.ready = True
+    core.state.contacts = tuple(FRIENDS)
+    assignment = core.planning.assignment
+    assignment.fragment.plan = lone_plan(step)
+    assignment.follow_plan()
+    assignment.work.timed_step(8, 8.0, 0.0)
+    core.planning.admission.averaged(is_open=True)
+    return core.planning.admission
+
+
+@pytest.mark.parametrize(
+    ("step", "offer", "verdict"),
+    [
+        (300, Offer(), "time-link"),
+        (300, replace(EQUAL, sample_s=0.0), "time-step"),
+        (300, Offer(download_s=10.0, exchange_s=4.0), "join"),
+        (300, EQUAL, "join"),
+        (300, replace(EQUAL, sample_s=30.0), "spare"),
+        (300, replace(EQUAL, exchange_s=4000.0), "spare"),
+        (300, replace(EQUAL, sample_s=30.0, insists=True), "join"),
+        (965, EQUAL, "spare"),
+        (990, replace(EQUAL, insists=True), "spare"),
+    ],
+)
+def test_a_peer_joins_only_if_the_run_ends_sooner_or_a_trial_is_cheap(step, offer, verdict):
+    assert admission_at(step).answer(0.0, FRIENDS[0], offer).verdict == verdict
+
+
+def test_of_many_at_once_only_those_that_help_download():
+    admission = admission_at(300)
+    verdicts = [admission.answer(0.0, friend, EQUAL).verdict for friend in FRIENDS]
+    joined = verdicts.count("join")
+    assert 1 < joined < 6
+    assert verdicts[joined:] == ["spare"] * (len(FRIENDS) - joined)
+
+
+def test_a_claimed_speed_makes_no_spare_of_the_next_peer():
+    admission = admission_at(300)
+    admission.answer(0.0, FRIENDS[0], replace(EQUAL, sample_s=1e-6))
+    assert admission.answer(0.0, FRIENDS[1], EQUAL).verdict == "join"
+
+
+def test_a_download_begins_only_in_a_round_that_outlasts_it():
+    admission = admission_at(300)
+    admission.averaged(is_open=False)
+    assert admission.answer(0.0, FRIENDS[0], EQUAL).verdict == "wait"
+    assert admission.ends_round
+    plan = lone_plan(300, open_s=admission.open_s)
+    assert is_open_ended(BUDGET, plan)
+    assert plan.round_s >= 2 * EQUAL.download_s
+    assert lone_plan(990, open_s=1e6).version < BUDGET.steps
+
+
+def test_a_round_that_ends_early_returns_its_samples_without_a_gap():
+    plan = lone_plan(300, open_s=5000.0)
+    (share,) = plan.shares
+    reports = {
+        share.name: WorkReport(samples=200, backlog=share.count - 200, sample_s=1.0),
+        member_name(FRIENDS[0]): WorkReport(sample_s=1.0, link_s=40.0, best_link_s=40.0),
+    }
+    owner, friend = next_plan(BUDGET, plan, 325, reports)[1].shares
+    assert owner.backlog + owner.count == friend.count > 0
+    assert friend.start == share.start + 200 + owner.backlog + owner.count
+
+
+def test_the_forecast_never_gets_worse_with_more_machines():
+    speeds = []
+    for count in range(1, 65):
+        needed = trainers_needed(BUDGET, Group((Cost(1.0),) * count, 60.0))
+        speeds.append(Group((Cost(1.0),) * needed, 60.0).setup(BUDGET).useful_samples_per_s)
+        assert speeds[-1] >= 0.95 * max(speeds)
+    assert 2 < needed < 32
+
+
+@pytest.mark.parametrize(
+    ("wanted", "spares", "seated"), [(1, True, 12), (13, True, 13), (1, False, 13)]
+)
+def test_the_planner_seats_as_many_as_help_or_as_the_owner_wants(wanted, spares, seated):
+    budget = replace(BUDGET, trainers_min=wanted, spares=spares)
+    report = WorkReport(sample_s=1.0, link_s=60.0, best_link_s=60.0)
+    reports = {member_name(peer): report for peer in (OWNER, *FRIENDS)}
+    plan = next_plan(budget, first_plan(budget, 299), 300, reports)[1]
+    assert (len(plan.shares), len(plan.standby)) == (seated, 13 - seated)
