@@ -182,6 +182,8 @@ class RunContext:
     """The stages that this node's memory can hold, largest first; empty if that is unknown."""
     can_hold: Callable[[Forecast], bool] = lambda part: True
     """Whether a part of this size fits in this node's memory."""
+    is_owners: bool = False
+    """This machine has the run's owner key."""
     siblings: tuple[PeerID, ...] = ()
     """If this machine has a node per device: all of them, with the operator's own first."""
     fetch_weights: Callable[[Cut], Awaitable[None]] | None = None

@@ -803,6 +803,8 @@ class PipelineMode:
 
     async def _score_answers(self, text: RunText, client: GenerationClient) -> Answers | None:
         """The score's time is limited, so it starts once the stages have no other work."""
+        if self._peer is not None and self._peer.ledger.is_spare and not self._context.is_owners:
+            return None  # the hosts would compute it, and delay the owner's
         while self._final.pending or self._awaits_audit:  # noqa: ASYNC110 - polls
             await trio.sleep(_POLL_S)
         checkpoints = self._context.checkpoints

@@ -24,7 +24,7 @@ from murmura.swarm.mode import RunContext
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.planning.arranging import recuts_itself
 from murmura.swarm.pipeline.planning.outlook import Outlook, is_prepared, outlook_of, planned_span
-from murmura.swarm.pipeline.transfer.link_test import LINK_TEST, link_test_endpoint, measure_upload
+from murmura.swarm.pipeline.transfer.link_test import LINK_TEST, answer_link_test, measure_upload
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller
 
 log = logging.getLogger(__name__)
@@ -54,7 +54,7 @@ class Rearranging:
         flops: float,
         insists: bool,
     ) -> None:
-        self.endpoints = {LINK_TEST.name: link_test_endpoint(lambda p: p in peer.ledger.view)}
+        self.endpoints = LINK_TEST.serve(answer_link_test)
         self.prepared_recut: Recut | None = None
         """One that pays by this node's own forecast, and whose hosts have their layers."""
         self._context = context

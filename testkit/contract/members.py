@@ -17,8 +17,8 @@ _FLAGS = ("--threads", "1", "--checkpoint-every-s", "0.5")
 class _RestartingDaemon(ForkedDaemon):
     """Is forked again whenever it exits in place of executing itself."""
 
-    def __init__(self, state_dir, *flags):
-        super().__init__(state_dir, *flags, program=launcher.main)
+    def __init__(self, state_dir, *flags, network):
+        super().__init__(state_dir, *flags, network=network, program=launcher.main)
         self._closed = threading.Event()
         self._watcher = threading.Thread(target=self._restart_on_request)
         self._watcher.start()
@@ -39,10 +39,11 @@ class _RestartingDaemon(ForkedDaemon):
 
 
 class Member:
-    def __init__(self, state_dir, mode, started):
+    def __init__(self, state_dir, mode, started, network=None):
         self.state_dir = state_dir
         self.daemon = None
         self._mode = mode
+        self._network = network
         self._started = started
 
     def start(self, *arguments):
@@ -50,7 +51,7 @@ class Member:
         flags = (*map(str, arguments), *_FLAGS)
         if self.daemon is not None:
             self.daemon.close()
-        self.daemon = _RestartingDaemon(self.state_dir, *flags)
+        self.daemon = _RestartingDaemon(self.state_dir, *flags, network=self._network)
         self._started.append(self.daemon)
         self.daemon.wait_ready()
 

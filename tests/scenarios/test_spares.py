@@ -98,6 +98,33 @@ def test_a_faster_spare_replaces_a_host_without_losing_a_step():
     play(scenario)
 
 
+def test_a_host_paces_its_files_only_while_the_run_trains():
+    async def scenario(world):
+        owner, host, spare = await with_spare(world, TWO_STAGES)
+
+        def is_paced():
+            rates = owner.participation.machine.rates
+            return any(rates.file_wait_s(1 << 20) for _ in range(2))
+
+        await world.until(is_paced)
+        await spare.kill()
+        await host.kill()
+        await world.until(lambda: not is_paced(), 60)
+
+    play(scenario)
+
+
+def test_a_spare_leaves_the_score_to_the_others():
+    async def scenario(world):
+        kind = KINDS["pipeline, preferences"].with_keys({"training.steps": 5})
+        nodes = owner, _, spare = await with_spare(world, kind)
+        await world.until(lambda: all(node.progress.finished for node in nodes))
+        assert owner.progress.answers is not None
+        assert spare.progress.answers is None
+
+    play(scenario)
+
+
 def test_a_node_that_chooses_its_stage_stays_a_replica():
     async def scenario(world):
         owner, _, replica = await Run(world, TWO_STAGES).start(a="", b="--stage 1", c="--stage 1")

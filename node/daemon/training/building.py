@@ -16,6 +16,7 @@ from murmura.node.daemon.training.service import TrainingService, files_of
 from murmura.node.errors import NodeError
 from murmura.node.modes import build_mode
 from murmura.node.services import Service
+from murmura.node.stored.amendments.keys import find_key
 from murmura.node.stored.forecast.memory import can_hold, fitting_stages
 from murmura.node.stored.forecast.requirements import check_packages
 from murmura.node.stored.run.own_files import with_own_files
@@ -25,6 +26,14 @@ from murmura.swarm.inputs.kinds.models.registry import model_kind
 from murmura.swarm.mode import Judging, RemembersJudges
 
 log = logging.getLogger(__name__)
+
+
+def _has_owner_key(participation: Participation) -> bool:
+    try:
+        owner = participation.owner_key()
+        return owner is not None and bool(find_key(owner, participation.key_directories()))
+    except (NodeError, OSError):
+        return False
 
 
 def build_services(participation: Participation) -> Iterable[Service]:
@@ -46,6 +55,7 @@ def build_services(participation: Participation) -> Iterable[Service]:
     context = dataclasses.replace(
         context_of(participation, run),
         fitting_stages=fitting_stages(run, machine.config),
+        is_owners=_has_owner_key(participation),
         can_hold=can_hold(run, machine.config),
         fetch_weights=files.fetch_stage,
         prefetch_weights=files.prefetch_stage,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -11,7 +10,6 @@ from murmura.protocols.formats import EMPTY, NIL
 from murmura.protocols.frames import Limits, TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.swarm.runtime.calls import Answer, Caller, Incoming, WireTensor
-from murmura.swarm.runtime.calls.endpoints import SHORT, Endpoint
 from murmura.swarm.runtime.calls.rpc import Rpc
 
 _SIZES: Final = (16 << 10, 64 << 10, 256 << 10, 1 << 20, 1 << 20)
@@ -27,11 +25,8 @@ LINK_TEST: Final = Rpc(
 )
 
 
-def link_test_endpoint(is_member: Callable[[PeerID], bool]) -> Endpoint:
-    async def answer(incoming: Incoming) -> Answer:
-        return Answer()
-
-    return Endpoint(answer, lambda peer: LINK_TEST.limits if is_member(peer) else SHORT)
+async def answer_link_test(incoming: Incoming) -> Answer:
+    return Answer()
 
 
 async def measure_upload(caller: Caller, peer: PeerID) -> float:
