@@ -14,6 +14,7 @@ from murmura.protocols.pipeline.events import (
     LAST_RECORDS_MAX,
     Admitted,
     ApplyStep,
+    BecameSpare,
     DiscardGradient,
     Effect,
     Event,
@@ -275,6 +276,8 @@ class PipelinePeer(SimPeer):
                 self.stage.discard()
             case Admitted():
                 self.stage.admitted(effect)
+            case BecameSpare():
+                self.stage.release()
             case OfferState():
                 self.stage.offer(effect.step)
             case Expelled():

@@ -226,6 +226,13 @@ class SimStage:
         self._fetch = _Fetch(asked, self._fetch_of(asked))
         self._do(self._fetch, self._fetch.core.start(self.peer.now_s))
 
+    def release(self) -> None:
+        if self.loaded:
+            self.world.gave_up(self.peer)
+        self.forget_work()
+        self.stage, self.loaded = None, False
+        self.snapshots.clear()
+
     def offer(self, step: int) -> None:
         """Keep a snapshot of this step, and commit to its hash with the next step."""
         self._offered = step

@@ -211,7 +211,7 @@ class PipelineWorld(World[PipelinePeer]):
         """Whoever had reduced a committed step must come to hold it; who loads it later is added by `state_reached`."""
         if not record.commits_step or before is None:
             return
-        for member in before.members:
+        for member in before.view.hosts:
             peer = self.peers[member.peer]
             if peer.ledger.incarnation != member.incarnation:
                 continue  # it has lost what it had reduced

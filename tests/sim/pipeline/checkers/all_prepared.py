@@ -18,7 +18,7 @@ class AllPrepared(Checker):
         if not record.commits_step or before is None:
             return
         stays = {member.peer for member in record.members}
-        for member in before.members:
+        for member in before.view.hosts:
             peer = self.world.peers[member.peer]
             alive = peer.up and peer.ledger.incarnation == member.incarnation
             lies = member.peer in self.world.liars

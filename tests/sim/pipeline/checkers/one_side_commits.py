@@ -17,8 +17,11 @@ if TYPE_CHECKING:
 
 
 def is_quorum(peers: set[PeerID], members: tuple[Member, ...]) -> bool:
-    """Decide without the cores: more than half, or half and the smallest PeerID."""
-    names = {member.peer for member in members}
+    """Decide without the cores: more than half, or half and the smallest PeerID. Spares fill up to three."""
+    names = {member.peer for member in members if not member.is_spare}
+    for spare in sorted(members, key=lambda member: (member.since, member.peer)):
+        if len(names) < 3:
+            names.add(spare.peer)
     if not names:
         return False
     present = len(names & peers)

@@ -68,7 +68,7 @@ class StatusIsTrue(Checker):
         return len(members - accepted) <= int(number) <= len(members) and number != "0"
 
     def _reductions_missing(self, peer: PipelinePeer, record: Record, number: str) -> bool:
-        busy = [m for m in record.members if self._has_yet_to_reduce(m)]
+        busy = [m for m in record.view.hosts if self._has_yet_to_reduce(m)]
         return len(busy) <= int(number) <= len(record.members) and number != "0"
 
     def _has_yet_to_reduce(self, member: Member) -> bool:
@@ -95,7 +95,7 @@ class StatusIsTrue(Checker):
         if any(member.peer in self.world.liars for member in record.members):
             return True
         covered = [0] * self.world.settings.stages
-        for member in record.members:
+        for member in record.view.hosts:
             ledger = self.world.peers[member.peer].ledger
             if ledger.tally.step != record.step + 1:
                 return True  # it knows another record
