@@ -50,8 +50,13 @@ def write_run(mode, folder, owner_dir):
     )
     assert found == 1, "a little rehearsal is enough"
     path = folder / "run.toml"
-    path.write_text(text)
+    path.write_text(_with_replicas(mode, text))
     return path, data
+
+
+def _with_replicas(mode, text):
+    """The contract's guest must train, so it is no spare of a pipeline."""
+    return re.sub(r"(?m)^spares = .*\n", "", text) if mode == "pipeline" else text
 
 
 def write_preference_run(mode, folder, owner_dir):
@@ -61,7 +66,9 @@ def write_preference_run(mode, folder, owner_dir):
     common = ("--model", write_adapters(folder / "adapters", model), "--validation", "0.3")
     path = folder / "run.toml"
     text = command(owner_dir, "new", data, *common, *OPTIONS[mode]).stdout
-    path.write_text(text.replace("\n[pipeline]", "\n[pipeline]\npacked = true"))
+    path.write_text(
+        _with_replicas(mode, text).replace("\n[pipeline]", "\n[pipeline]\npacked = true")
+    )
     return path, data
 
 
