@@ -196,12 +196,14 @@ class ServiceGroup:
         wait: Callable[[float], Awaitable[None]] = trio.sleep,
         *,
         last: Collection[Service] = (),
+        only: Collection[Service] | None = None,
     ) -> None:
         """Drain all of them at once; one that fails or is late does not hold up the others.
 
         Args:
           wait: takes `deadline_s`, and returns when the time is up.
           last: those that the others need meanwhile. They get the time that remains.
+          only: the others keep working.
         """
 
         async def expire() -> None:
@@ -211,7 +213,7 @@ class ServiceGroup:
         async with trio.open_nursery() as timer:
             timer.start_soon(expire)
             first = [member.service for member in self._members if member.service not in last]
-            for services in (first, last):
+            for services in (first if only is None else only, last):
                 async with trio.open_nursery() as nursery:
                     for service in services:
                         nursery.start_soon(_drain, service, deadline_s)

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from murmura.swarm.runtime.resources import Resources
     from murmura.swarm.runtime.state.abandoned import Abandoned
     from murmura.swarm.runtime.state.checkpoint import Checkpoint
+    from murmura.swarm.training.learner.learner import Learner
 
 
 _Result = TypeVar("_Result")
@@ -145,7 +146,7 @@ class CheckpointStore(Protocol):
 @formerly(wishes="options", life="lifecycle", keeper="checkpoints")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunContext:
-    """The services and settings that a node provides to its mode, valid for the node's lifetime."""
+    """The services and settings that a node provides to its mode, valid for the mode's lifetime."""
 
     run: RunSpec
     signer: Signer
@@ -220,6 +221,8 @@ class RunContext:
     """The other members were invited by, or told to join, this node. A restart does not change it."""
     owner_node: Callable[[], PeerID | None] = lambda: None
     """Returns the member that has proved that it has the run's owner key."""
+    take_model: Callable[[], Learner | None] = lambda: None
+    """Returns, only once, the model of the previous phase: see `KeepsModel`."""
 
     @property
     def me(self) -> PeerID:
@@ -318,7 +321,7 @@ class Progress:
 
 
 class Mode(Protocol):
-    """A training mode on one node. Lives as long as the node, which calls `run` again if it raises."""
+    """A training mode on one node, for one phase of the run. The node calls `run` again if it raises."""
 
     @property
     def name(self) -> str:
@@ -417,6 +420,13 @@ class Concluding(Protocol):
         members, and has adopted their result.
         """
         ...
+
+
+@runtime_checkable
+class KeepsModel(Protocol):
+    """Additional interface of modes that keep their frozen weights loaded for a new length or rate."""
+
+    def loaded_model(self) -> Learner | None: ...
 
 
 @runtime_checkable

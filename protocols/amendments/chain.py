@@ -172,6 +172,12 @@ class Chain:
             entries.append(Entry(number, digest, amendment, link))
         return Chain(self.original, entries, self._inherited)
 
+    def only_reschedules(self, earlier: Chain) -> bool:
+        """Tell whether the phases differ in nothing but the length and the learning rate."""
+        new, old = self.run, earlier.run
+        is_same_work = (new.data, new.model, self.cut) == (old.data, old.model, earlier.cut)
+        return is_same_work and self.origin == earlier.origin
+
     def shared_until(self, earlier: Chain) -> int | None:
         """Return the last step of an earlier phase that leads to this one, or None if none does."""
         known = len(earlier._restarts)

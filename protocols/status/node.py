@@ -45,6 +45,8 @@ class RunStatus(TypedDict):
     seconds_left: NotRequired[int | None]
     tokens_per_sample: NotRequired[float | None]
     learning_rate: NotRequired[float | None]
+    applying: NotRequired[int | None]
+    """The number of an amendment for which the members are regrouping."""
 
 
 class ComputingStatus(TypedDict):

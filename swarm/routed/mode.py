@@ -26,6 +26,7 @@ from murmura.swarm.routed.training import DivergedError, Trained, Training
 from murmura.swarm.runtime.calls.endpoints import Endpoint
 from murmura.swarm.runtime.resources import Resources
 from murmura.swarm.runtime.state.part import Part
+from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.whole_model.local_training import LocalTraining
 
 log = logging.getLogger(__name__)
@@ -56,6 +57,9 @@ class RoutedMode:
         self._disk_error = ""
         """Why the trained expert is only in memory."""
         self._diverged = False
+
+    def loaded_model(self) -> Learner | None:
+        return self._local.reusable
 
     def wire(self) -> Mapping[str, Endpoint]:
         return self._holding.wire()

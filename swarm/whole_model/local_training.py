@@ -96,14 +96,28 @@ class LocalTraining:
         speedups: Speedups,
     ) -> Learner:
         """Build the model on the `wanted` devices. On the compute thread. Raises DeviceError."""
-        learner = open_learner(
-            self._run, task, batches, wanted, seed=seed, spare_bytes=spare_bytes, speedups=speedups
-        )
+        if learner := self._context.take_model():
+            learner.reset(self._run, task, batches)
+        else:
+            learner = open_learner(
+                self._run,
+                task,
+                batches,
+                wanted,
+                seed=seed,
+                spare_bytes=spare_bytes,
+                speedups=speedups,
+            )
         learner.has_samples = self._context.source.has
         if not self._run.has_lean_experts and (idle := idle_gpus(wanted, learner.hosted.device)):
             self._advice = (f"idle GPUs: {', '.join(idle)}; `--device all` uses them",)
             log.warning("%s", *self._advice)
         return learner
+
+    @property
+    def reusable(self) -> Learner | None:
+        """The model, if most of it is frozen. Workers on further devices end with their phase."""
+        return self.learner if self._run.model.lora and self._workers is None else None
 
     def end_workers(self) -> None:
         if self._workers is not None:

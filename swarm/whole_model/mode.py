@@ -363,6 +363,9 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         with trio.move_on_after(2.0):
             await self._presence.withdraw()
 
+    def loaded_model(self) -> Learner | None:
+        return self._local.reusable
+
     # --- status ---
 
     def _evaluated(self, evaluation: Evaluation) -> None:

@@ -24,6 +24,7 @@ from murmura.protocols.amendments.disks import (
 from murmura.protocols.amendments.standing import MEMBERS_MAX
 from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
+from murmura.protocols.run import RunSpec
 from murmura.swarm.runtime.calls import Caller, Incoming, Refusal
 from murmura.swarm.runtime.calls.rpc import Rpc
 from murmura.swarm.runtime.state.checkpoint import Checkpoint, scan
@@ -36,13 +37,16 @@ _TRIED_STEPS: Final = 3
 class MemberDisks:
     def __init__(self, participation: Participation, caller: Caller, gathering: Gathering) -> None:
         self._participation = participation
-        self._run = participation.run
         self._folder = participation.membership.folder
         self._info = info_of(self._run.mode)
         self._parts = self._info.checkpoint_parts(self._run)
         self._caller = caller
         self._gathering = gathering
         self._reading = trio.Lock()
+
+    @property
+    def _run(self) -> RunSpec:
+        return self._participation.run
 
     @DISK.handler
     async def answer(self, incoming: Incoming, request: None) -> Disk:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, assert_never
 
 import trio
@@ -15,6 +16,9 @@ from murmura.node.daemon.amendments.member_disks import DISK, MemberDisks
 from murmura.node.daemon.amendments.phase_files import PhaseFiles
 from murmura.node.daemon.amendments.surveying import STANDING, Surveying
 from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.training import switching
+from murmura.node.daemon.training.starter import watch_beginning
+from murmura.node.errors import NodeError
 from murmura.node.machine.host.identity import verify_signature
 from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.stored.amendments.store import Store
@@ -68,6 +72,7 @@ class Amendments:
         self._core = self._follower(self._store.newest())
         self._nursery: trio.Nursery | None = None
         self._preparing = trio.CancelScope()
+        self._entering = trio.Lock()
         self._sending: set[tuple[PeerID, Message]] = set()
         shared: dict[str, Any] = {
             "run_key": membership.run_key,
@@ -174,12 +179,42 @@ class Amendments:
                 self._participation.checkpoints.results.store_small(
                     "the next phase", self._schedule_next
                 )
-                if machine.lifecycle.takes_work and not machine.pausing.embedded:
-                    machine.lifecycle.drain_to_restart(
-                        "to apply an amendment", machine.config.drain_s
-                    )
+                if nursery is not None and not machine.pausing.embedded:
+                    nursery.start_soon(self._enter, nursery)
             case _:
                 assert_never(effect)
+
+    async def _enter(self, nursery: trio.Nursery) -> None:
+        """Enter the scheduled phase, in this process if that is possible."""
+        participation = self._participation
+        lifecycle = self._machine.lifecycle
+        async with self._entering:
+            chain = self._next
+            if (
+                chain.rank.phase_digest == self._active.rank.phase_digest
+                or not lifecycle.takes_work
+            ):
+                return
+            try:
+                activate = partial(self._activate, chain)
+                is_minor = chain.only_reschedules(self._active)
+                if is_minor and await switching.switch(participation, chain, activate):
+                    self._active = chain
+            finally:  # also if this service fails: the node may have stopped training
+                if self._active is not chain and lifecycle.takes_work:
+                    lifecycle.drain_to_restart(
+                        "to apply an amendment", self._machine.config.drain_s
+                    )
+        if self._active is chain:
+            watch_beginning(participation, nursery)
+            nursery.start_soon(self._files.offer, chain)
+            await switching.await_training(participation)
+
+    def _activate(self, chain: Chain) -> None:
+        """Raises NodeError."""
+        if self._next is not chain:
+            raise NodeError("a further amendment has arrived, so the node restarts")
+        self._store.enter_scheduled()
 
     def _adopt(self, chain: Chain) -> None:
         last = chain.entries[-1]

@@ -189,6 +189,7 @@ def _run(participation: Participation) -> RunStatus:
         "seconds_left": None if left_s is None else round(left_s),
         "tokens_per_sample": unit.per_sample if unit.name == "tokens" else None,
         "learning_rate": _learning_rate(participation),
+        "applying": participation.applying,
     }
 
 

@@ -63,6 +63,8 @@ class Participation:
     """The other node that has last proved that it has the run's owner key."""
     is_leaving: bool = False
     """`murmura leave` is in progress, so other leavers must not rely on this node."""
+    applying: int | None = None
+    """The number of an amendment, from the end of the old phase until the run advances again."""
     had_finished: bool = False
     """Training was finished when the node drained. A mode that has ended no longer tells."""
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import dataclasses
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
+from typing import TYPE_CHECKING
 
 from murmura.node.daemon.files.duties import Duties
+from murmura.node.daemon.files.run_files import RunFiles
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.security.evidence import EvidenceService
 from murmura.node.daemon.training.context import context_of
@@ -22,8 +24,13 @@ from murmura.node.stored.forecast.requirements import check_packages
 from murmura.node.stored.run.own_files import with_own_files
 from murmura.node.stored.run.start import start_lines
 from murmura.node.stored.run_file.file_places import remember_model_folder
+from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.kinds.models.registry import model_kind
-from murmura.swarm.mode import Judging, RemembersJudges
+from murmura.swarm.mode import Judging, Mode, RemembersJudges, RunContext
+
+if TYPE_CHECKING:
+    from murmura.node.daemon.training.gpu_watch import GpuWatch
+    from murmura.swarm.training.learner.learner import Learner
 
 log = logging.getLogger(__name__)
 
@@ -45,34 +52,17 @@ def build_services(participation: Participation) -> Iterable[Service]:
     if refusal := model_kind(participation.run.model).daemon_refusal(participation.run.name):
         raise NodeError(*refusal)
     check_packages(participation.run, machine.config)
-    folder = participation.membership.folder
-    run = participation.local_run()
-    remember_model_folder(run, folder)
-    run = with_own_files(run, machine.config, folder)
-    for line in start_lines(run, folder.parent):
-        log.info("start: %s", line)
-    files = files_of(participation, run.mode)
-    context = dataclasses.replace(
-        context_of(participation, run),
-        fitting_stages=fitting_stages(run, machine.config),
-        is_owners=_has_owner_key(participation),
-        can_hold=can_hold(run, machine.config),
-        fetch_weights=files.fetch_stage,
-        prefetch_weights=files.prefetch_stage,
-        can_fetch_weights=files.is_stage_served,
-        has_weights=files.has_stage,
-        is_downloading=lambda: files.is_downloading,
-        ended=files.end.wait,
-        feed=files.shards.feed if files.shards else None,
-    )
     from murmura.node.daemon.training.gpu_watch import open_watch  # loads torch
 
+    run = _local_run(participation)
+    for line in start_lines(run, participation.membership.folder.parent):
+        log.info("start: %s", line)
     watches: list[Service] = []
     if gpu := open_watch(machine, run):
-        context = dataclasses.replace(context, gpu_full=gpu.ran_out_of_memory)
         watches.append(gpu)
         if gpu.is_taken:
             watches.append(Duties(participation.transfers))
+    context, files = _context(participation, run, gpu)
     if not run.security.verify:
         return (TrainingService(participation, build_mode(context), files, gpu), *watches)
     evidence = participation.evidence or evidence_of(participation)
@@ -83,6 +73,44 @@ def build_services(participation: Participation) -> Iterable[Service]:
         evidence.is_judge = mode.is_judge
     training = TrainingService(participation, mode, files, gpu)
     return (training, *watches, *([] if evidence is participation.evidence else [evidence]))
+
+
+def mode_of(
+    participation: Participation, gpu: GpuWatch | None, take_model: Callable[[], Learner | None]
+) -> tuple[Mode, RunFiles]:
+    """Build the mode of a later phase. Blocks, and raises NodeError."""
+    context, files = _context(participation, _local_run(participation), gpu)
+    return build_mode(dataclasses.replace(context, take_model=take_model)), files
+
+
+def _local_run(participation: Participation) -> RunSpec:
+    folder = participation.membership.folder
+    run = participation.local_run()
+    remember_model_folder(run, folder)
+    return with_own_files(run, participation.machine.config, folder)
+
+
+def _context(
+    participation: Participation, run: RunSpec, gpu: GpuWatch | None
+) -> tuple[RunContext, RunFiles]:
+    config = participation.machine.config
+    files = files_of(participation, run.mode)
+    context = dataclasses.replace(
+        context_of(participation, run),
+        fitting_stages=fitting_stages(run, config),
+        is_owners=_has_owner_key(participation),
+        can_hold=can_hold(run, config),
+        fetch_weights=files.fetch_stage,
+        prefetch_weights=files.prefetch_stage,
+        can_fetch_weights=files.is_stage_served,
+        has_weights=files.has_stage,
+        is_downloading=lambda: files.is_downloading,
+        ended=files.end.wait,
+        feed=files.shards.feed if files.shards else None,
+    )
+    if gpu:
+        context = dataclasses.replace(context, gpu_full=gpu.ran_out_of_memory)
+    return context, files
 
 
 def evidence_of(participation: Participation) -> EvidenceService:

@@ -6,6 +6,7 @@ This module is mode-agnostic and torch-free. `node.modes` loads the mode and tor
 from __future__ import annotations
 
 import dataclasses
+import gc
 import logging
 from collections.abc import Mapping
 from functools import partial
@@ -60,6 +61,7 @@ from murmura.swarm.mode import (
     Audited,
     ExportRefusedError,
     Forceable,
+    KeepsModel,
     Mode,
     Progress,
     Publishing,
@@ -79,6 +81,7 @@ if TYPE_CHECKING:
     from murmura.node.daemon.training.gpu_watch import GpuWatch
     from murmura.swarm.results.staged_inference.client import GenerationClient
     from murmura.swarm.runtime.resources import Resources
+    from murmura.swarm.training.learner.learner import Learner
 
 log = logging.getLogger(__name__)
 
@@ -115,36 +118,69 @@ class TrainingService:
     ) -> None:
         self._participation = participation
         self._machine = participation.machine
-        self._mode = mode
         self._gpu = gpu
         self._resources: Resources | None = None
         self.name = mode.name
         self._refused = ""
         """Why the run's data is not read; the node then waits for the final model."""
-        self._files = files or files_of(participation, mode.name)
-        self._forecasts = forecasts(participation.run)
         self._endpoints = participation.phase_endpoints(mode.limits)
         self._running = trio.CancelScope()
-        self._has_drained = False
+        self._in_phase = trio.Lock()
+        self._has_phase = trio.Event()
+        """Unset between two phases."""
         self._weight_cache = participation.membership.folder / QUANTIZED
         self._discarded = ""
+        self._take_phase(mode, files or files_of(participation, mode.name))
+
+    def _take_phase(self, mode: Mode, files: RunFiles) -> None:
+        participation = self._participation
+        self._mode = mode
+        self._files = files
+        self._forecasts = forecasts(participation.run)
+        self._has_drained = False
         self._ending = Ending(
-            self._files.run,
+            files.run,
             participation.membership.folder,
             participation.checkpoints,
             mode,
             self._live_progress,
         )
+        self._has_phase.set()
+
+    @property
+    def gpu(self) -> GpuWatch | None:
+        return self._gpu
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        can_compute = self._gpu is None or await self._gpu.works()
-        if can_compute and self._machine.lifecycle.takes_work:
-            with (
-                trio.CancelScope() as self._running,
-                caching(self._files.run.model.folder, self._weight_cache),
-            ):
-                await self._run_mode(task_status)
-        await trio.sleep_forever()
+        while True:
+            phase = self._has_phase
+            await phase.wait()
+            async with self._in_phase:
+                with trio.CancelScope() as self._running:
+                    can_compute = self._gpu is None or await self._gpu.works()
+                    if can_compute and self._machine.lifecycle.takes_work:
+                        with caching(self._files.run.model.folder, self._weight_cache):
+                            await self._run_mode(task_status)
+            if phase is self._has_phase:
+                await trio.sleep_forever()
+            task_status = trio.TASK_STATUS_IGNORED
+
+    async def end_phase(self) -> Learner | None:
+        """End a mode that has drained, and return its model if the next phase can use that."""
+        model = self._mode.loaded_model() if isinstance(self._mode, KeepsModel) else None
+        self._has_phase = trio.Event()
+        self.end()
+        async with self._in_phase:
+            return model
+
+    def start_phase(self, mode: Mode, files: RunFiles) -> None:
+        """After `end_phase`, run the mode of the run's new phase."""
+        if files.run.phase_id != self._files.run.phase_id:  # otherwise members keep their streams
+            self._endpoints = self._participation.phase_endpoints(mode.limits)
+        destination = self._ending.destination
+        self._take_phase(mode, files)
+        self._ending.destination = destination
+        gc.collect()  # the new mode needs the memory of the old one
 
     def end(self) -> None:
         """Cancel the mode of a node that has drained, or whose GPU has failed."""
@@ -237,6 +273,7 @@ class TrainingService:
             finally:
                 self._resources = None
                 self._endpoints.close()
+                machine.guard.counts_on = lambda peer: False  # the mode's function holds its model
 
     async def _monitor(self) -> None:
         """Store divergence for later exports, and log warnings and clean up when the run finishes."""

@@ -101,7 +101,7 @@ class Checkpoints:
             await self.scan()
             async for part, version, tensors, facts in self._offered:
                 await self._write_offered(part, version, tensors, facts)
-                del tensors  # before the next one is waited for
+                del part, tensors  # the model may be replaced before the next one
                 await self.save_best()
 
     async def keep_retrying(

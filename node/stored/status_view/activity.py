@@ -65,6 +65,8 @@ def remote_activity(status: RemoteStatus) -> str:
 
 
 def activity_of(report: NodeStatus, members: MembersView, stages: Sequence[Stage]) -> ActivityView:
+    if number := report["run"].get("applying"):
+        return _applying(number, report)
     section = section_of(report)
     state = report["life"]["state"]
     is_finished = bool(section.get("finished"))
@@ -87,6 +89,21 @@ def activity_of(report: NodeStatus, members: MembersView, stages: Sequence[Stage
         waiting_for=waiting_for,
         seconds_left=seconds_left,
         summary=f"no: {reason}" if is_idle else _progress(section, waiting_for, seconds_left),
+    )
+
+
+def _applying(number: int, report: NodeStatus) -> ActivityView:
+    """Members leave and rejoin the mode meanwhile, so what it waits for is no news."""
+    reason = f"applying amendment {number}"
+    return ActivityView(
+        word="amending",
+        detail=f": {reason}",
+        tone=_tone("amending", healthy=report["healthy"]),
+        is_finished=False,
+        idle_reason=reason,
+        waiting_for="",
+        seconds_left=None,
+        summary=reason,
     )
 
 

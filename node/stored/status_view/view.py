@@ -77,7 +77,7 @@ def view_of(status: NodeStatus) -> StatusView:
     run = report["run"]
     section = section_of(report)
     services = report["services"]
-    pipeline = services.get("pipeline", {})
+    pipeline = {} if run.get("applying") else services.get("pipeline", {})
     members = members_of(report)
     stages = tuple(stages_of(pipeline, members))
     activity = activity_of(report, members, stages)

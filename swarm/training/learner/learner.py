@@ -33,7 +33,7 @@ from murmura.swarm.training.learner.passes import FurtherDevices, NoOptimizer, P
 from murmura.swarm.training.learner.perturbation import Perturbation
 from murmura.swarm.training.learner.prefetch import NextBatch
 from murmura.swarm.training.learner.sample import Sample, Turns
-from murmura.swarm.training.learner.task import Batch, Batches, Evaluation, Task
+from murmura.swarm.training.learner.task import Batch, Batches, Evaluation, Task, TextTask
 from murmura.swarm.training.rehearsal.whole import without_conversations
 
 T = TypeVar("T")
@@ -329,6 +329,17 @@ class Learner:
         self.whole.restart(self.flat if vector is None else vector)
         for name, buffer in self.hosted.module.named_buffers():
             buffer.copy_(self._initial_buffers[name])
+
+    def reset(self, run: RunSpec, task: Task, batches: Batches) -> None:
+        """Become a new learner for another length or rate of the run, without loading the model."""
+        if isinstance(task, TextTask) and isinstance(self.task, TextTask):
+            task.share_loss(self.task)
+        self._run = run
+        self.task = task
+        self.batches = batches
+        self.quota = task.quota
+        self.trained = 0
+        self.replace_parameters(None)
 
     def state(self) -> tuple[int, Mapping[str, Tensor]]:
         """Like `snapshot`, but with views that the next step changes."""

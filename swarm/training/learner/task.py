@@ -360,6 +360,10 @@ class TextTask:
     def prepare(self, module: nn.Module) -> None:
         self._loss.prepare(module)
 
+    def share_loss(self, other: TextTask) -> None:
+        """Use the loss of a task on the same model and data, with all that it has prepared."""
+        self._loss = other._loss
+
     def batches(self, part: int, *, salt: bytes) -> Batches:
         dataset = self._drawn_by(salt)
         size = self._run.training.batch
