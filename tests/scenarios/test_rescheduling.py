@@ -56,12 +56,12 @@ def test_the_run_continues_in_the_same_processes_without_alarms(kind, steps):
 
 
 @pytest.mark.parametrize("kind", ["collective", "gossip", "pipeline", "moe"])
-def test_the_old_model_is_freed_before_the_next_one_loads(kind):
+def test_the_old_model_is_freed(kind):
     async def scenario(world):
         nodes = await training(world, kind, 500)
         old = modules()
         await nodes[0].output("amend --steps 600")
-        await world.until(lambda: all(node.progress.steps == 600 for node in nodes))
+        await world.until(lambda: all(n.progress.steps == 600 and n.step for n in nodes))
         assert len(old) == 0
 
     play(scenario)

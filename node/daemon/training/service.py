@@ -130,6 +130,7 @@ class TrainingService:
         """Unset between two phases."""
         self._weight_cache = participation.membership.folder / QUANTIZED
         self._discarded = ""
+        self._has_predecessor = False
         self._take_phase(mode, files or files_of(participation, mode.name))
 
     def _take_phase(self, mode: Mode, files: RunFiles) -> None:
@@ -180,7 +181,7 @@ class TrainingService:
         destination = self._ending.destination
         self._take_phase(mode, files)
         self._ending.destination = destination
-        gc.collect()  # the new mode needs the memory of the old one
+        self._has_predecessor = True
 
     def end(self) -> None:
         """Cancel the mode of a node that has drained, or whose GPU has failed."""
@@ -261,6 +262,8 @@ class TrainingService:
                 if duty := machine.services.find(DutyService):
                     self._endpoints = duty.endpoints
                     await duty.relieve()
+                if self._has_predecessor:  # this mode needs its memory
+                    await resources.compute.run_own(gc.collect)
                 await nursery.start(mode.run, resources)
                 loaded.set()
                 nursery.start_soon(self._monitor)

@@ -7,6 +7,9 @@ Rules:
   - A node listens to every peer that its records name since its oldest checkpoint. Members that left before that have
     no matching checkpoint. A node without a checkpoint, which joined after the last step, listens to all of them: it may be
     the only voter, and then depends on their checkpoints.
+  - A node that waits long introduces its former members to each other, because the holders of a step and the voters
+    may never have met. That gives the introducer no power that its own offers lack. An introduced peer is listened to,
+    but not waited for.
   - Former members cannot make a node abandon a history that is longer than theirs: one of them may have forced a term
     of its own while the others continued.
 """
@@ -76,15 +79,21 @@ class Circle:
         self._patience_s = _ALONE_SILENCES * silence_s
         self._lacks_since_s = math.inf
         self.others = frozenset(others)
+        self.introduced: frozenset[PeerID] = frozenset()
 
     def audience(self, members: Iterable[PeerID]) -> list[PeerID]:
         """Return the recipients of this node's offers."""
-        return sorted({*members, *self.others} - {self._me})
+        return sorted({*members, *self.others, *self.introduced} - {self._me})
 
     def learned(self, before: Iterable[PeerID]) -> None:
         """Add the members of a superseded record, which may still have checkpoints."""
         if len(self.others) < 2 * FORMER_MEMBERS_MAX:  # more suggests fabricated members
             self.others |= frozenset(before)
+
+    def meet(self, peers: Iterable[PeerID]) -> None:
+        """Add the peers that a member or a former member has introduced."""
+        if len(self.introduced) < FORMER_MEMBERS_MAX:
+            self.introduced |= frozenset(peers)
 
     def look(self, now_s: float, *, lacks_stages: bool) -> None:
         """Record whether a quorum is present but no step is complete."""

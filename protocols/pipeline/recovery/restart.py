@@ -71,8 +71,10 @@ from murmura.protocols.pipeline.recovery.restart_events import (
 )
 from murmura.protocols.pipeline.recovery.restart_messages import (
     INITIAL,
+    INTRODUCED_MAX,
     Back,
     Decided,
+    Introduce,
     Offer,
     RestartAccept,
     RestartAccepted,
@@ -103,10 +105,15 @@ from murmura.protocols.pipeline.view import (
 TERM_GAP: Final = 1024
 """The gap in record indices between two terms. It exceeds how far any member can be ahead of the newest known record."""
 INCOMPLETE: Final = "a complete step"
+_GO_BACK: Final = (
+    "; to give it up, use `murmura resume --force` on a member whose status offers an older step"
+)
 _PRESENT_BEATS: Final = 6
 """A peer counts as absent after this many heartbeat intervals of silence."""
 _TRY_SILENCES: Final = 4.0
 _JOIN_SILENCES: Final = 20.0
+_INTRODUCE_SILENCES: Final = 20.0
+"""The interval between introductions. It is long, because earlier releases refuse them."""
 _State: TypeAlias = tuple[int, int, bytes]
 """The term, step and lineage that the offers of one state of the model share."""
 
@@ -191,6 +198,8 @@ class Restart:
         self._told_by: PeerID | None = None
         """The peer that reported that the run is in progress."""
         self._next_beat_s = now_s
+        self._introduces_s = now_s + _INTRODUCE_SILENCES * settings.silence_s
+        self._has_waited_long = False
         if gives_way:
             self._join(now_s)
 
@@ -205,6 +214,9 @@ class Restart:
 
     def listens_to(self, peer: PeerID) -> bool:
         """Return whether a peer is a voter, or may have a checkpoint to resume from."""
+        return self._knows(peer) or peer in self._circle.introduced
+
+    def _knows(self, peer: PeerID) -> bool:
         return peer in self._circle.others or peer in self.members
 
     def force(self) -> None:
@@ -239,6 +251,9 @@ class Restart:
         match message:
             case Back():
                 return self._back(now_s, peer, message)
+            case Introduce():
+                self._circle.meet(message.peers if self._knows(peer) else ())
+                return []
             case Running() | Decided() if not self._circle.follows(
                 now_s, peer, message.record, self._newest, self.members
             ):
@@ -522,7 +537,18 @@ class Restart:
         self._backs = {peer: found for peer, found in self._backs.items() if found[0] >= long_ago_s}
         back = Back(self._incarnation, self._newest, self._offers, not self._abstains)
         effects: list[Effect] = [Tell(peer, back) for peer in self._circle.audience(self.members)]
-        return effects + self._go_on(now_s)
+        return effects + self._introduce(now_s) + self._go_on(now_s)
+
+    def _introduce(self, now_s: float) -> list[Effect]:
+        if now_s < self._introduces_s:
+            return []
+        self._introduces_s = now_s + _INTRODUCE_SILENCES * self._settings.silence_s
+        self._has_waited_long = True
+        if all(peer in self.members for peer in (self.me, *self._circle.others)):
+            return []  # the members of one record know each other
+        known = sorted({*self.members, *self._circle.others} - {self.me})
+        message = Introduce(tuple(known[:INTRODUCED_MAX]))
+        return [Tell(peer, message) for peer in known]
 
     def _go_on(self, now_s: float) -> list[Effect]:
         trying = self._try
@@ -536,10 +562,12 @@ class Restart:
         self._circle.look(now_s, lacks_stages=plan is None and resume_quorum.is_quorum)
         if plan is None:
             self.waiting_because = resume_quorum.no_stages(self.waiting_because)
+            if self._has_waited_long and not self._settings.copies:  # then any can be forced
+                self.waiting_because += _GO_BACK
         elif resume_quorum.is_quorum and self.me not in self.members:
             self.waiting_because = "the last members to agree on where to resume"
         elif not (resume_quorum.is_quorum or self._new_term):
-            self.waiting_because = resume_quorum.no_majority()
+            self.waiting_because = resume_quorum.no_majority(plan.step)
         else:
             return self._stand(now_s, plan, resume_quorum)
         return []
@@ -548,7 +576,8 @@ class Restart:
         voting = [peer for peer, (_, back) in self._backs.items() if back.may_vote]
         if not self._abstains:
             voting.append(self.me)
-        present = {self.me, *self._backs}
+        # A member that is still leaving has yet to write its last checkpoint.
+        present = {self.me, *(p for p, (_, back) in self._backs.items() if not back.is_alive(p))}
         return ResumeQuorum(
             members=self.members, others=self._circle.others, present=present, voting=voting
         )

@@ -8,12 +8,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final, TypeAlias
 
+from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import Ballot, Digest, Index, Record
 from murmura.protocols.schema import Natural, Range, Size
 from murmura.protocols.untrusted import Tagged
 
 OFFERS_MAX: Final = 64
 """The limit on one node's offers. It far exceeds the checkpoints kept per part."""
+INTRODUCED_MAX: Final = 256
 INITIAL: Final = bytes(32)
 """The lineage and the root of a stage's initial state, which has no record and no file."""
 
@@ -42,6 +44,19 @@ class Back:
     claims: Annotated[tuple[Offer, ...], Size(0, OFFERS_MAX)]
     may_vote: bool = True
     """False if the sender cannot read its vote file, and so does not count toward a quorum."""
+
+    def is_alive(self, sender: PeerID) -> bool:
+        """Return whether the sender is still a member, and only asks whether the run goes on (`merge`)."""
+        member = self.newest.view.find(sender)
+        is_named = member is not None and member.incarnation == self.incarnation
+        return is_named and not (self.claims or self.may_vote)
+
+
+@dataclass(frozen=True, slots=True)
+class Introduce:
+    """I have waited long, and these former members may have the missing checkpoints or votes."""
+
+    peers: Annotated[tuple[PeerID, ...], Size(0, INTRODUCED_MAX)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +113,7 @@ class Running:
 
 RestartMessage: TypeAlias = (
     Back
+    | Introduce
     | RestartPrepare
     | RestartPromise
     | RestartAccept
@@ -121,6 +137,7 @@ RestartCast: TypeAlias = RestartMessage | GoBack
 
 _TAGS: Final[dict[str, type[Any]]] = {
     "back": Back,
+    "introduce": Introduce,
     "prepare": RestartPrepare,
     "promise": RestartPromise,
     "accept": RestartAccept,

@@ -49,14 +49,14 @@ class ResumeQuorum:
             return 0.0
         return _NEWER_SILENCES if newer else _SETTLE_SILENCES
 
-    def no_majority(self) -> str:
+    def no_majority(self, step: int) -> str:
         """Describe the members that are missing for a quorum, and how to resume without them."""
         away = self._away(self.members)
         mute = len(self.members) - len(away) - len([p for p in self.voting if p in self.members])
         unreadable = f", {mute} cannot read their vote files" if mute else ""
         return (
             f"a majority: {len(away)} of {len(self.members)} members are missing{unreadable};"
-            f" `murmura resume --force` or `murmura run --new-epoch` resumes without them{_named(away)}"
+            f" `murmura resume --force` or `murmura run --new-epoch` resumes from step {step} without them{_named(away)}"
         )
 
     def no_stages(self, lacking: str) -> str:

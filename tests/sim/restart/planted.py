@@ -194,7 +194,7 @@ SUITE: Final = (
     Planted("begin_in_any_life", ThisLife, ((Restart, "_begin", _begin_in_any_life),)),
     Planted("never_over", ThisLife, ((SimDisk, "in_run", _never_over),)),
     Planted("forgets_whom", SameWhileWaiting, ((SimDisk, "found", _forgets_whom),)),
-    Planted("votes_anyway", OneVote, ((Restart, "_asked", _votes_anyway),)),
+    Planted("votes_anyway", OneVote, ((Restart, "_asked", _votes_anyway),), first_seed=140),
     Planted("only_voters", GoesOn, ((Restart, "listens_to", _only_voters),), first_seed=9),
     Planted("takes_part_to_the_end", OrderlyCostsNothing, ((RestartPeer, "takes_part", True),)),
     Planted("no_nonce", OneHistory, ((restart, "begun_alone", _no_nonce),)),

@@ -88,15 +88,15 @@ def test_who_is_away_is_waited_for_longer_when_a_newer_step_may_become_whole() -
 
 
 def test_the_missing_are_named_and_so_is_the_way_out() -> None:
-    said = resume_quorum(A, D).no_majority()
+    said = resume_quorum(A, D).no_majority(7)
     assert "2 of 3 members are missing;" in said
-    assert "`murmura run --new-epoch` resumes without them" in said
+    assert "`murmura run --new-epoch` resumes from step 7 without them" in said
     assert B.short in said
     assert C.short in said
     assert D.short not in said
-    assert (
-        "1 of 3 members are missing, 1 cannot read" in resume_quorum(A, B, mute=(B,)).no_majority()
-    )
+    assert "1 of 3 members are missing, 1 cannot read" in resume_quorum(
+        A, B, mute=(B,)
+    ).no_majority(7)
 
 
 def test_who_may_have_a_stage_is_named() -> None:

@@ -30,6 +30,7 @@ from murmura.protocols.pipeline.recovery.restart_messages import (
     Back,
     Decided,
     GoBack,
+    Introduce,
     Offer,
     RestartAccepted,
     RestartMessage,
@@ -450,6 +451,47 @@ def test_who_cannot_go_on_without_a_former_member_follows_it() -> None:
     core.handle(Tick(0.0))
     assert core.handle(Heard(0.1, IDS[1], Running(alone))) == [], "others may come yet"
     assert core.handle(Heard(30.0, IDS[1], Running(alone))) == [Join(True)]
+
+
+def test_only_a_former_member_can_introduce_a_peer() -> None:
+    world = World()
+    world.back(0)
+    core = world.cores[IDS[0]]
+    further = PeerID(b"further")
+    core.handle(Heard(0.0, IDS[4], Introduce((IDS[4],))))
+    assert not core.listens_to(IDS[4])
+    core.handle(Heard(0.0, IDS[1], Introduce((IDS[4],))))
+    core.handle(Heard(0.0, IDS[4], Introduce((further,))))
+    assert core.listens_to(IDS[4])
+    assert not core.listens_to(further)
+
+
+def test_a_voter_resumes_with_a_holder_that_it_has_never_met() -> None:
+    world = World()
+    last = record(members=1)
+    world.disks = {
+        IDS[0]: Disk(newest=last, claims=(), others=(IDS[2],)),
+        IDS[1]: Disk(newest=last, claims=(offer(1, 120),), others=(IDS[2],)),
+        IDS[2]: Disk(newest=last, claims=(offer(2, 120),), others=(IDS[1],)),
+    }
+    world.back(0, 1, 2)
+    world.pass_time(60.0)
+    assert world.begun.keys() == {IDS[1], IDS[2]}
+
+
+def test_a_member_that_is_still_leaving_is_waited_for() -> None:
+    world = World()
+    last = record(members=2)
+    world.disks[IDS[0]] = Disk(newest=last, claims=(offer(0, 125), offer(0, 100)), others=(IDS[3],))
+    world.disks[IDS[3]] = Disk(newest=last, claims=(offer(3, 100),))
+    world.back(0, 3)
+    for _ in range(20):
+        world.cores[IDS[0]].handle(Heard(world.now_s, IDS[1], Back(7, last, (), may_vote=False)))
+        world.pass_time(0.5)
+    world.disks[IDS[1]] = Disk(newest=last, claims=(offer(1, 125),))
+    world.back(1)
+    world.pass_time(30.0)
+    assert world.the_record().step == 125
 
 
 def test_a_stranger_is_not_listened_to() -> None:
