@@ -263,7 +263,7 @@ class TrainingService:
                     self._endpoints = duty.endpoints
                     await duty.relieve()
                 if self._has_predecessor:  # this mode needs its memory
-                    await resources.compute.run_own(gc.collect)
+                    await resources.compute.run_own(_collect_models)
                 await nursery.start(mode.run, resources)
                 loaded.set()
                 nursery.start_soon(self._monitor)
@@ -585,6 +585,12 @@ async def training_of(participation: Participation) -> TrainingService:
     while (training := participation.machine.services.find(TrainingService)) is None:  # noqa: ASYNC110 - polls
         await trio.sleep(_MONITOR_S)
     return training
+
+
+def _collect_models() -> None:
+    """What an autograd graph refers to becomes garbage only once that graph has been freed."""
+    gc.collect()
+    gc.collect()
 
 
 def _check_gguf(path: Path, run: RunSpec) -> None:

@@ -12,6 +12,7 @@ from typing import Final
 
 import trio
 
+from murmura.node.daemon.devices.service import Devices
 from murmura.node.daemon.participation.crediting import terms_of
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.building import mode_of
@@ -35,7 +36,8 @@ def _can_switch(participation: Participation) -> bool:
     is_sound = participation.checkpoints.enabled and not (progress.diverged or progress.disputed)
     # Evidence holds within one phase, and its service cannot be replaced.
     is_replaceable = not (machine.config.new_swarm or participation.run.security.verify)
-    return is_training and is_sound and is_replaceable
+    has_further_nodes = machine.services.find(Devices) is not None  # they restart with this one
+    return is_training and is_sound and is_replaceable and not has_further_nodes
 
 
 async def switch(participation: Participation, chain: Chain, enter: Callable[[], None]) -> bool:
