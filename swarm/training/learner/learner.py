@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
-from typing import ClassVar, Final, TypeVar
+from typing import ClassVar, Final, TypeVar, cast
 
 import torch
 from torch import Tensor
@@ -331,9 +331,8 @@ class Learner:
             buffer.copy_(self._initial_buffers[name])
 
     def reset(self, run: RunSpec, task: Task, batches: Batches) -> None:
-        """Become a new learner for another length or rate of the run, without loading the model."""
-        if isinstance(task, TextTask) and isinstance(self.task, TextTask):
-            task.share_loss(self.task)
+        """Become a new learner for another length or rate of a run on text, without loading again."""
+        cast("TextTask", task).share_loss(cast("TextTask", self.task))
         self._run = run
         self.task = task
         self.batches = batches
