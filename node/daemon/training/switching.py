@@ -66,7 +66,7 @@ async def switch(participation: Participation, chain: Chain, enter: Callable[[],
             mode_of, participation, training.gpu, lambda: models.pop() if models else None
         )
     except NodeError as error:
-        log.warning("%s", error.reason)
+        log.info("restarting to apply the amendment: %s", error.reason)
         return False
     training.start_phase(mode, files)
     return True

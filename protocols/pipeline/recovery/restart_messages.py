@@ -46,7 +46,7 @@ class Back:
     """False if the sender cannot read its vote file, and so does not count toward a quorum."""
 
     def is_alive(self, sender: PeerID) -> bool:
-        """Return whether the sender is still a member, and only asks whether the run goes on (`merge`)."""
+        """Return whether the sender is still a member, and only asks about the state of the run (`merge`)."""
         member = self.newest.view.find(sender)
         is_named = member is not None and member.incarnation == self.incarnation
         return is_named and not (self.claims or self.may_vote)
