@@ -131,14 +131,14 @@ class Offering:
 
     async def _stand_by(self, decision: Decision) -> None:
         roster = self._core.planning.roster
-        if not roster.is_spare:
+        if not roster.was_declined:
             log.info(
                 "this node is a spare, and will fetch only the result: the run ends in about %s,"
                 " and would not end sooner with it; downloading the current model takes %s",
                 duration(decision.seconds_left),
                 duration(self._offer.download_s),
             )
-        roster.is_spare = True
+        roster.was_declined = True
         if self._expires_s == math.inf:
             self._expires_s = trio.current_time() + self._valid_s * self._rng.uniform(1, 2)
             self._valid_s *= 2
@@ -146,7 +146,7 @@ class Offering:
 
     def _admitted(self, decision: Decision) -> None:
         planning = self._core.planning
-        planning.roster.is_spare = False
+        planning.roster.was_declined = False
         if decision.link_s:
             planning.assignment.work.expect(self._offer.sample_s, decision.link_s)
         if decision.saves:

@@ -66,8 +66,6 @@ class Admission:
 
     def answer(self, now_s: float, peer: PeerID, offer: Offer) -> Decision:
         self.spares.discard(peer)
-        if peer not in self._state.contacts and not self._roster.is_crowded:
-            return Decision("wait")
         decision = self._decide(now_s, peer, offer)
         if decision.verdict == "spare":
             self._admitted.pop(peer, None)
@@ -83,6 +81,8 @@ class Admission:
         is_member = plan.share_of(member_name(peer)) is not None
         if group is None or is_member or (offer.insists and len(plan.shares) > 1):
             return Decision("join")
+        if peer not in self._state.contacts:  # it is suspended, or not listed yet
+            return Decision("join" if offer.insists else "wait")
         if not offer.download_s:
             return Decision("time-link")
         left_s = min(SECONDS_MAX, seconds_left(assignment.budget, self._samples_left, group))

@@ -34,7 +34,7 @@ class Roster:
         """The lineage hash of each joining peer, and when it was announced."""
         self.seems_idle = False
         """Members may have stopped waiting for us, because we lacked data."""
-        self.is_spare = False
+        self.was_declined = False
         """A member has declined our offer; see `admission`."""
         self.invited: frozenset[bytes] = frozenset()
         self.recalled: frozenset[bytes] = frozenset()
@@ -96,6 +96,11 @@ class Roster:
         }
 
     # --- standby ---
+
+    @property
+    def is_spare(self) -> bool:
+        """This ends when the members that are ahead have gone."""
+        return self.was_declined and self._state.progress.is_behind
 
     @property
     def standby_until(self) -> int:

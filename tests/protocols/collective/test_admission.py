@@ -59,6 +59,14 @@ def test_a_peer_joins_only_if_the_run_ends_sooner_or_a_trial_is_cheap(step, offe
     assert admission_at(step).answer(0.0, FRIENDS[0], offer).verdict == verdict
 
 
+def test_a_suspended_member_still_gets_the_state_and_an_unlisted_peer_waits():
+    admission = admission_at(300)
+    stranger = SeededSigner(99).peer_id
+    assert admission.answer(0.0, stranger, replace(EQUAL, insists=True)).verdict == "join"
+    assert admission.answer(0.0, stranger, EQUAL).verdict == "wait"
+    assert not admission.open_s
+
+
 def test_of_many_at_once_only_those_that_help_download():
     admission = admission_at(300)
     verdicts = [admission.answer(0.0, friend, EQUAL).verdict for friend in FRIENDS]
