@@ -333,7 +333,7 @@ class Leader:
         known = self.settings.microbatches + self.settings.evaluation_microbatches
         holding = unpack_ids(wanted.holding) & ((1 << known) - 1)
         lost = self.leases.renew(now_s, trainer, holding, wanted.seen)
-        slots = 0 if self._leaves_work_to_hosts(now_s, trainer, wanted) else wanted.slots
+        slots = 0 if self._leaves_work_to_hosts(now_s, trainer) else wanted.slots
         ids, generation, fresh = self._assign_to(now_s, trainer, slots)
         if not (ids or lost):
             return []
@@ -348,11 +348,11 @@ class Leader:
         )
         return [Send(trainer, lease)]
 
-    def _leaves_work_to_hosts(self, now_s: float, trainer: PeerID, wanted: WorkWanted) -> bool:
+    def _leaves_work_to_hosts(self, now_s: float, trainer: PeerID) -> bool:
         """A spare's link would delay its microbatches, so it trains only if no host can."""
         if (member := self._view.find(trainer)) is None:
             return False
-        if not member.is_spare and (wanted.slots or wanted.holding):
+        if not member.is_spare:
             self._host_trained_s = now_s
         patience_s = 2 * self.settings.calm_pace * self.settings.heartbeat_s
         return member.is_spare and now_s < self._host_trained_s + patience_s

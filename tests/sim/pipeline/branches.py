@@ -36,7 +36,29 @@ _LARGE: Final = "progress is reported only in the seeds of test_large_stages"
 _REJECTING: Final = (
     "gradients are rejected, and peers relayed, only in the seeds of test_rejections"
 )
+_SPARES: Final = "runs have spares only in the seeds and the unit tests of test_spares"
 _EXCUSED: Final = {
+    "membership.Membership.take_report: if not member.is_spare: no": _SPARES,
+    "membership.Membership.is_replaceable: if member is not None and member.is_spare: yes": _SPARES,
+    "membership.Membership.to_move: if self._awaits_recut_hosts and now_s < self._reserved_until_s: yes": _SPARES,
+    "membership.Membership._to_move_after_step: if self.plan and (not gone) and (moves := self._staffing.moves_towards(self.plan)): yes": _SPARES,
+    "membership.Membership.after_changes: if self._awaits_recut_hosts and (not join.insists): yes": _SPARES,
+    "placement.Staffing.put: if stage == SPARE: yes": _SPARES,
+    "placement.Staffing._find: if member.is_spare: yes": _SPARES,
+    "placement.Staffing.stage_for: if not self._hosts_wanted or join.insists: no": _SPARES,
+    "placement.Staffing.stage_for: if has_preference and (self._is_short(stage) or not has_state): yes": _SPARES,
+    "placement.Staffing.stage_for: if has_preference and (self._is_short(stage) or not has_state): no": _SPARES,
+    "placement.Staffing.moves_towards: for (stage, peers) in enumerate(plan.hosts): yes": _SPARES,
+    "placement.Staffing.moves_towards: for (stage, peers) in enumerate(plan.hosts): no": _SPARES,
+    "placement.Staffing.moves_towards: if not any((status.synced for status in present.values())): yes": _SPARES,
+    "placement.Staffing.moves_towards: if not any((status.synced for status in present.values())): no": _SPARES,
+    "placement.Staffing.moves_towards: if peers and all((peer in present and present[peer].synced for peer in peers)): yes": _SPARES,
+    "placement.Staffing.moves_towards: if peers and all((peer in present and present[peer].synced for peer in peers)): no": _SPARES,
+    "placement.Staffing._surplus: if (spares := [status for status in self._idle() if status.can_host(target)]): yes": _SPARES,
+    "leader.Leader._take_report: if member.is_spare: yes": _SPARES,
+    "leader.Leader._review: if not self.held: no": "no recut holds these runs; there is a unit test",
+    "member.Ledger._open_tally: if member.is_spare: yes": _SPARES,
+    "leader.Leader._leaves_work_to_hosts: if not member.is_spare: no": _SPARES,
     "membership.Membership.accuse: for peer in sorted(recent.keys() & peers): yes": _REJECTING,
     "reducers.Reducers.accused: for stage in {m.stage for m in self._view.members if is_rejection(hashes.get(m.peer, b''))}: yes": _REJECTING,
     "reducing.Reducing.finished: if not is_rejection(event.gradient_hash): no": _REJECTING,

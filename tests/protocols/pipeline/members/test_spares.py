@@ -163,3 +163,11 @@ def test_after_a_recut_a_stage_waits_a_while_for_its_own_host():
     assert stages(swarm) == [0, SPARE]
     swarm.pass_time(400)
     assert stages(swarm) == [0, 1]
+
+
+def test_no_spare_takes_a_stage_that_a_recut_is_about_to_replace():
+    swarm = training(3)
+    swarm.ledgers[A].hold(held=True)
+    swarm.cut.add(B)
+    swarm.pass_time(TWO_STAGES.election_s)
+    assert stages(swarm) == [0, SPARE]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 from pathlib import Path
 
@@ -10,6 +11,7 @@ import trio
 
 from murmura.swarm.inputs.files.giving import GivenFiles
 from murmura.swarm.runtime.calls import Answer, Incoming
+from murmura.swarm.runtime.calls.rates import Rates
 from murmura.swarm.runtime.state.chunks import FetchError
 from tests.swarm.inputs.files.file_peers import CONTENT, SHA256, AnswerCall, World, play
 
@@ -121,3 +123,20 @@ def test_nothing_is_offered_under_a_false_name(tmp_path: Path) -> None:
         assert not await GivenFiles().offer(path, SHA256)
 
     trio.run(main)
+
+
+def test_a_paced_donor_sends_the_whole_file_at_its_rate(tmp_path: Path) -> None:
+    async def script(world: World) -> None:
+        rates = Rates()
+        rates.pace_files(32 << 20, seconds=math.inf)
+        given = GivenFiles(rates.file_wait_s)
+        (path := tmp_path / "mine").write_bytes(CONTENT)
+        assert await given.offer(path, SHA256)
+        donor = await world.donor(given.answer)
+        began_s = trio.current_time()
+        await world.fetch(donor)
+        assert world.got == CONTENT
+        assert trio.current_time() - began_s >= 4 / 32
+        assert not world.guard.faults()
+
+    play(tmp_path, script)
