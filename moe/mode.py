@@ -498,7 +498,8 @@ class MoeMode:
         is_starting = not (step or self._nodes_missing > 0)
         is_hosted = is_starting or not self._unhosted
         return Pace(
-            is_complete=is_training and is_hosted and step < self._run.training.steps,
+            is_complete=is_training and is_hosted,
+            is_finished=bool(self.progress().finished),
             step=step,
             samples_per_second=trunk.samples_per_second or 0.0,
         )

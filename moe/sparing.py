@@ -42,7 +42,8 @@ class Pace:
     """A member's view of the run. The default is that of a run that takes any node."""
 
     is_complete: bool = False
-    """Every expert has a host, this member trains, and steps remain."""
+    """Every expert has a host, and this member trains."""
+    is_finished: bool = False
     step: Natural = 0
     samples_per_second: Annotated[float, Range(0.0, 1e9)] = 0.0
     """This member's; 0 until it is measured."""
@@ -99,11 +100,13 @@ class Sparing:
         member = context.rng.choice(members)
         try:
             pace = await PACE.ask(caller, member, Pace())
-            if not pace.is_complete:
-                self.only_collects = bool(self.reported) and pace.step >= context.run.training.steps
+            if pace.is_finished or not pace.is_complete:
+                self.only_collects = bool(self.reported) and pace.is_complete
                 return 0.0
             if not pace.samples_per_second:
                 return _WAIT_S
+            if self.reported and pace.step >= context.run.training.steps:
+                return _ASK_S  # it would delay the agreement on the final model
             await self._test_link(caller, member)
         except CALL_FAILURES as error:
             log.info("a member has not reported its pace: peer=%s reason=%s", member, error)

@@ -76,12 +76,12 @@ class Tally:
         """Count what is credible of a member's new samples, and of its lead over our count."""
         account = self._account(peer)
         limit = self._claim_max
-        if peer == self._roster.owner():
-            account.allowance = limit
         is_unseen = is_neighbour and account.unseen > max(limit, _UNSEEN_SHARE_MAX * self._total)
         if samples > limit or is_unseen or not self._roster.trusts(peer):
             account.allowance = 0.0
             return
+        if peer == self._roster.owner():  # but not for its lead, which would hide a stale model
+            account.allowance += samples
         credit = self._spend(account, samples)
         self._record(peer, credit)
         account.recent += credit
