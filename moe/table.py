@@ -80,6 +80,7 @@ def host_rows(
         rows.append(
             {
                 "peer_id": str(peer),
+                "role": "hosts experts" if capacities.get(peer) else "hosts no experts",
                 "room": capacities.get(peer),
                 "answered": status.answered if status else 0,
                 "failed": status.failed if status else 0,

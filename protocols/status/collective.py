@@ -3,7 +3,7 @@
 from typing import TypedDict
 
 from murmura.protocols.status.mode import RoundSizeStatus, SuspectRow, WholeModelSection
-from murmura.protocols.status.services import MemberRow
+from murmura.protocols.status.services import RoleRow
 
 
 class WorkloadStatus(RoundSizeStatus, total=False):
@@ -56,4 +56,4 @@ class CollectiveSection(WholeModelSection, WorkloadStatus, DefenceStatus, total=
     adoptions: int
     rollbacks: int
     fragments: list[FragmentRow]
-    members: list[MemberRow]
+    members: list[RoleRow]

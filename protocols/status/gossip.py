@@ -1,10 +1,10 @@
 """The section of the mode `gossip`."""
 
 from murmura.protocols.status.mode import SuspectRow, WholeModelSection
-from murmura.protocols.status.services import MemberRow
+from murmura.protocols.status.services import RoleRow
 
 
-class NeighbourRow(MemberRow):
+class NeighbourRow(RoleRow):
     models: int
     refused: int
     pushes_taken: int

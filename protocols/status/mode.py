@@ -6,7 +6,7 @@ key of a mode's section is required.
 
 from typing import NotRequired, TypedDict
 
-from murmura.protocols.status.services import MemberRow, ServiceSection
+from murmura.protocols.status.services import MemberRow, RoleRow, ServiceSection
 
 
 class ProgressStatus(TypedDict, total=False):
@@ -115,7 +115,7 @@ class RoundSizeStatus(TypedDict, total=False):
 class ModeSection(TrainingSection, LocalTrainingStatus, RoundSizeStatus, total=False):
     """The keys that shared code reads in the section of any mode, including a third party's."""
 
-    members: list[MemberRow]
+    members: list[RoleRow]
     suspects: list[SuspectRow]
     stage: int | None
     """In a mode with a node on each device."""

@@ -3,7 +3,7 @@
 from typing import NotRequired, TypedDict
 
 from murmura.protocols.status.mode import LocalTrainingStatus, SuspectRow, TrainingSection
-from murmura.protocols.status.services import MemberRow
+from murmura.protocols.status.services import RoleRow
 
 
 class ExpertRow(TypedDict):
@@ -23,7 +23,7 @@ class ExpertRow(TypedDict):
     age_seconds: float | None
 
 
-class ExpertHostRow(MemberRow):
+class ExpertHostRow(RoleRow):
     room: int | None
     answered: int
     failed: int

@@ -3,12 +3,12 @@
 from typing import NotRequired, TypedDict
 
 from murmura.protocols.status.mode import ModelStatus, TrainingSection
-from murmura.protocols.status.services import MemberRow
+from murmura.protocols.status.services import MemberRow, RoleRow
 
 # --- members ---
 
 
-class StageMemberRow(MemberRow):
+class StageMemberRow(RoleRow):
     stage: int | None
 
 

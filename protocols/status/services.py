@@ -123,8 +123,11 @@ class JoiningSection(ServiceSection):
 
 class MemberRow(TypedDict):
     peer_id: str
-    role: NotRequired[str]
-    """In the rows of a mode: what the member does now, such as "trains" or "spare"."""
+
+
+class RoleRow(MemberRow):
+    role: str
+    """What the member does now, such as "trains" or "spare"."""
 
 
 class SelfReportRow(MemberRow):

@@ -357,7 +357,6 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
                 }
                 for item in self._context.checkpoints.abandoned
             ],
-            "another_machine_saves": peer.offering.another_saves() if peer.offering else None,
             "repairs": peer.sync.repairs,
             "steps_trained": self._steps_trained,
             "bytes_exchanged": exchanged,
@@ -387,6 +386,8 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
                 for who in core.state.contacts
             ],
         }
+        if peer.offering:
+            status["another_machine_saves"] = peer.offering.another_saves()
         return {**peer.workload.detail(), **peer.defence.detail(), **status}
 
     # --- the model ---

@@ -212,6 +212,7 @@ class GossipMode(WholeModelMode[Models, GossipPeer]):
             "members": [
                 {
                     "peer_id": str(who),
+                    "role": "trains",
                     "models": neighbour.models,
                     "refused": neighbour.refused,
                     "pushes_taken": neighbour.sent,

@@ -115,7 +115,7 @@ def _role(run: RunSpec, state: RunState, hardware: Hardware) -> str:
         return f"trains; the run needs {needed} machines, and has {state.trainers}"
     if run.has_own_data:
         return "trains on its own data, which adds to the model and does not shorten the run"
-    found = prospect(run, hardware, state)
+    found = prospect(run, hardware.speed(run), state)
     left = f"about {duration(found.seconds_left)} left after step {state.step:,}"
     if found.saves:
         return f"trains, if its link and speed are as forecast; of {left}, that saves {found.saves:.0%}"

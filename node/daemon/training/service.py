@@ -35,6 +35,7 @@ from murmura.node.stored.exports.options import (
     lesser_model,
     no_best_model,
 )
+from murmura.node.stored.forecast.joining import another_machine_saves
 from murmura.node.stored.forecast.memory import (
     check_fits,
     forecasts,
@@ -416,11 +417,13 @@ class TrainingService:
 
     def status(self) -> Mapping[str, object]:
         """Return the mode's status section: the common fields, then its own."""
-        progress = self.progress().status()
+        live = self.progress()
+        progress = live.status()
         if self._gpu is not None and self._gpu.warning:  # about the machine, so not for exports
             progress["warnings"].append(self._gpu.warning)
         common: TrainingSection = {
             "final_sha256": self._ending.sha256 or None,
+            "another_machine_saves": another_machine_saves(self._participation.run, live),
             "forecast": [dataclasses.asdict(part) for part in self._forecasts],
         }
         if self._files.shards:

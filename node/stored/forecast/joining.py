@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from murmura.node.modes import info_of
-from murmura.node.stored.forecast.hardware import Hardware
-from murmura.node.stored.forecast.plan import estimate
 from murmura.protocols.roles import saved_share
 from murmura.protocols.run import RunSpec
+from murmura.swarm.mode import Progress
+from murmura.swarm.runtime.planning.estimates import ASSUMED_UPLOAD_BYTES_S, MemberSpeed
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,13 +30,15 @@ class Prospect:
     """It would help, but cannot be ready in time."""
 
 
-def prospect(run: RunSpec, hardware: Hardware, state: RunState) -> Prospect:
+def prospect(run: RunSpec, speed: MemberSpeed, state: RunState) -> Prospect:
     """The run's mode must have an estimator, and the run enough members to train."""
-    members = max(state.trainers, info_of(run.mode).nodes_to_start(run))
+    info = info_of(run.mode)
+    assert info.estimator is not None
+    members = max(state.trainers, info.nodes_to_start(run))
     steps = max(1, run.training.steps - run.first_step)
     left = min(1.0, max(0, run.training.steps - state.step) / steps)
-    present = estimate(run, hardware, members)
-    grown = estimate(run, hardware, members + 1)
+    present = info.estimator(run, members, speed)
+    grown = info.estimator(run, members + 1, speed)
     present_s = left * present.seconds
     ready_s = min(present_s, present.join_seconds or 0.0)
     grown_s = ready_s + (present_s - ready_s) * grown.seconds / present.seconds
@@ -47,3 +49,14 @@ def prospect(run: RunSpec, hardware: Hardware, state: RunState) -> Prospect:
         is_spare=not saves and grown.active_nodes is not None,
         is_too_late=not saves and bool(saved_share(present.seconds, grown.seconds)),
     )
+
+
+def another_machine_saves(run: RunSpec, progress: Progress) -> float | None:
+    """Forecast that from this node's speed and a home's link. None if it cannot be told."""
+    info = info_of(run.mode)
+    rate = progress.samples_per_second
+    is_forecast = info.estimator and run.model.transformer and info.shares_work(run)
+    if not (rate and is_forecast) or info.stages(run) or progress.finished:
+        return None
+    speed = MemberSpeed(1 / rate, 0.0, ASSUMED_UPLOAD_BYTES_S, (rate,))
+    return round(prospect(run, speed, RunState(progress.step or 0, progress.peers)).saves, 2)
