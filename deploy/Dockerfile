@@ -1,4 +1,4 @@
-# Build from the root of the repository: docker build -f deploy/Dockerfile -t murmura:0.12.0 .
+# Build from the root of the repository: docker build -f deploy/Dockerfile -t murmura:0.13.0 .
 FROM python:3.11-slim-bookworm AS build
 
 # An index with a CPU-only torch makes the image several gigabytes smaller; see deploy/README.md.

@@ -48,9 +48,9 @@ jobs:
       - name: Create a cluster with the image
         run: |
           kind create cluster --wait 5m
-          docker build -f deploy/Dockerfile -t murmura:0.12.0 \
+          docker build -f deploy/Dockerfile -t murmura:0.13.0 \
             --build-arg EXTRAS= --build-arg "PIP_EXTRA_INDEX_URL=$CPU_WHEELS" .
-          kind load docker-image murmura:0.12.0
+          kind load docker-image murmura:0.13.0
           kubectl create namespace murmura
           kubectl label namespace murmura pod-security.kubernetes.io/enforce=restricted
           kubectl config set-context --current --namespace murmura
@@ -64,7 +64,7 @@ jobs:
           }
           {
             printf 'name = "smoke"\nmode = "collective"\n'
-            docker run --rm --entrypoint murmura murmura:0.12.0 config data '{stdlib}/json/*.py'
+            docker run --rm --entrypoint murmura murmura:0.13.0 config data '{stdlib}/json/*.py'
             printf '[model]\nlayers = 1\nwidth = 32\nheads = 2\ncontext = 32\n'
             printf '[training]\nbatch = 4\nsteps = 10000000\n'
           } > deploy/kubernetes/overlays/first/run.toml

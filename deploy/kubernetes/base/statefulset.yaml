@@ -34,7 +34,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: murmura
-          image: murmura:0.12.0
+          image: murmura:0.13.0
           args: ["run"]
           env:
             - name: MURMURA_LISTEN

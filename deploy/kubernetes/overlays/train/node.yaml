@@ -9,7 +9,7 @@ spec:
       # Holds a new pod back until you have copied the data, so that no run starts on half a file.
       initContainers:
         - name: upload
-          image: murmura:0.12.0
+          image: murmura:0.13.0
           workingDir: /files
           command: ["sh", "-c", "trap 'exit 1' TERM; until [ -e ready ]; do sleep 1; done"]
           resources:
