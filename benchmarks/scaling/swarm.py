@@ -9,7 +9,7 @@ import heapq
 import itertools
 import random
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from torch import Tensor
 
@@ -76,7 +76,8 @@ class VirtualSwarm:
         self, run: RunSpec, costs: Sequence[Cost], *, link_s: float = 0.0, points: int = 1
     ) -> None:
         task = open_task(run)
-        spec = run.settings(CollectiveSpec)
+        spec = replace(run.settings(CollectiveSpec), peers_to_start=len(costs))
+        run = replace(run, table=spec)
         self._steps = run.training.steps
         self._codec = CODECS[spec.codec]
         self._link_s = link_s

@@ -1,6 +1,7 @@
 """What each seed plays. Consecutive seeds cycle through the modes, their kinds and the setups.
 
-The first event cycles too, so that each mode meets each common one. All others are drawn.
+The first events in training and after the end cycle too, so that twenty weeks of a mode meet each
+common one. All others are drawn.
 A seed with a file in `stored/` plays the events in that file instead.
 """
 
@@ -111,7 +112,7 @@ def _draw(seed: int) -> Plan:
         kind,
         setup,
         in_training,
-        (pair(),),
+        (replace(pair(), first=common[(turn + len(common) // 2) % len(common)]),),
         progress,
         two_devices,
         has_questions,

@@ -13,6 +13,7 @@ from benchmarks.week.checks.losses import admits_loss
 from benchmarks.week.checks.quality import reference_of
 from benchmarks.week.checks.results import Results
 from benchmarks.week.findings import FAILURES
+from benchmarks.week.gaining import play_gaining
 from benchmarks.week.group import Group
 from benchmarks.week.plans import Pair, Plan
 from benchmarks.week.week import play_events, play_week
@@ -25,7 +26,7 @@ from murmura.swarm.runtime.hosting.progress import advance
 from testkit.attacks.stages import FAULTS
 from testkit.world.faulty_stages import set_fault
 from testkit.world.kinds import KINDS
-from testkit.world.world import play
+from testkit.world.world import STDERR, play
 
 GOSSIP = Plan("gossip", "guests", progress=0.5)
 MIXTURE = Plan("moe", "guests")
@@ -117,6 +118,7 @@ BUGS = {
         {"moe.result.outcome.Outcome.stop_waiting": lambda self: "injected"},
     ),
     "wrong_results": (GOSSIP, {STEP: scaled_steps(0.1)}),
+    "slowed_by_joiners": (None, {"protocols.completion._working": lambda _, others: set(others)}),
 }
 ROUTED = Plan("routed", "relay")
 SHARDED = Plan("collective, shards", "guests")
@@ -148,7 +150,8 @@ def test_an_injected_bug_is_caught(monkeypatch, failure):
         reference_of(plan.kind)  # is cached, and must not have the bug
     for name, replacement in patches.items():
         monkeypatch.setattr(f"murmura.{name}", replacement)
-    assert failure in play_week(plan, seed=0).failures
+    findings = play_week(plan, seed=0) if plan else play_gaining(0, log_to=STDERR)
+    assert failure in findings.failures
 
 
 @pytest.mark.slow

@@ -44,6 +44,7 @@ STATUS: dict[str, Any] = {
         "data": "faq.csv",
         "tokens_per_sample": None,
         "learning_rate": None,
+        "applying": None,
     },
     "computing": None,
     "network": {
