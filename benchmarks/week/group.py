@@ -206,9 +206,12 @@ class Group:
         elif node.is_paused:
             await node.murmura("resume")
         elif self._needs_invite(node) and (hosts := [n for n in self.online() if n.run]):
-            await node.stop()
-            await self._join(node, hosts[0])
+            await self.invite_again(node, hosts[0])
         self.bring_back(node, stays=stays)
+
+    async def invite_again(self, node: Node, host: Node) -> None:
+        await node.stop()
+        await self._join(node, host)
 
     def _needs_invite(self, node: Node) -> bool:
         """The member that has invited it may have left before it could join."""

@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import shutil
+from functools import partial
 from typing import Final
 
 from benchmarks.week.events.scene import Scene
+from murmura.node.stored.history.contributions import read_ledger
+from murmura.protocols.run import RunSpec
 from testkit.world.inputs import write_text
+from testkit.world.node import Node
 
 _OPTIONS: Final = "--tokens 1024 --batch 4 --context 16"
+_REFUSAL_S: Final = 10.0
 
 
 async def start_next_version(scene: Scene) -> None:
@@ -26,3 +31,27 @@ async def start_next_version(scene: Scene) -> None:
             node, f"--export {group.job_export(node)} --exit-when-done", "--follow"
         )
     group.change_command(owner, "--exit-when-done", f"--exit-when-done {_OPTIONS}")
+
+
+async def invite_strangers(scene: Scene, first: RunSpec) -> None:
+    """The owner sends its new invite to those that are refused, and have no accepted work.
+
+    Such a member may never have met the owner's node during the first run, and gets no new data.
+    """
+    group = scene.group
+    owner, *members = group.members
+    ledger = read_ledger(owner.state_dir / "runs" / str(first.run_id))
+    credited = {entry.peer for entry in ledger.entries if entry.samples}
+    for node in members:
+        if node.peer_id in credited:
+            continue
+        if await group.world.within(_REFUSAL_S, partial(_is_refused, node)):
+            group.findings.note("new_invites", node)
+            if not owner.is_running:
+                group.bring_back(owner, stays=True)
+                await group.world.until(lambda: owner.run)
+            await group.invite_again(node, owner)
+
+
+def _is_refused(node: Node) -> bool:
+    return any("ask the owner for a new invite" in line for line in node.log)

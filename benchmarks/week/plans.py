@@ -1,7 +1,7 @@
 """What each seed plays. Consecutive seeds cycle through the modes, their kinds and the setups.
 
-The first events in training and after the end cycle too, so that twenty weeks of a mode meet each
-common one. All others are drawn.
+The first events in training and after the end cycle too, so that each mode meets each common one.
+All others are drawn.
 A seed with a file in `stored/` plays the events in that file instead.
 """
 
@@ -104,6 +104,9 @@ def _draw(seed: int) -> Plan:
     common = [name for name, event in EVENTS.items() if event.is_common]
     opening = replace(pair(), first=common[turn % len(common)])
     in_training = (opening, pair()) if progress < 0.5 else (opening,)
+    closing = pair()
+    if closing.first in common:  # rarer events keep their draws
+        closing = replace(closing, first=common[(turn + len(common) // 2) % len(common)])
     two_devices = (
         _TWO_DEVICES[turn % len(_TWO_DEVICES)] if info_of(MODES[mode]).node_per_device else ""
     )
@@ -112,7 +115,7 @@ def _draw(seed: int) -> Plan:
         kind,
         setup,
         in_training,
-        (replace(pair(), first=common[(turn + len(common) // 2) % len(common)]),),
+        (closing,),
         progress,
         two_devices,
         has_questions,
