@@ -96,7 +96,6 @@ class Offering:
             await self._follow(wanted.peer, decision)
         except CALL_FAILURES as error:
             log.info("no answer to this node's offer: peer=%s reason=%s", wanted.peer, error)
-            return not planning.roster.is_spare
         return False
 
     async def _ask(self, peer: PeerID) -> Decision:

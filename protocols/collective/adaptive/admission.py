@@ -77,6 +77,8 @@ class Admission:
         plan = assignment.plan
         if not plan.shares and assignment.starts_alone:
             return Decision("wait")
+        if self._leaves_it_to_others and not offer.insists:
+            return Decision("wait")
         group = self.group
         is_member = plan.share_of(member_name(peer)) is not None
         if group is None or is_member or (offer.insists and len(plan.shares) > 1):
@@ -105,6 +107,14 @@ class Admission:
         if self.ends_round:
             return Decision("wait", left_s)
         return Decision("join", left_s, 0.0 if is_cheap else grown(group, [joiner]).link_s, saves)
+
+    @property
+    def _leaves_it_to_others(self) -> bool:
+        """Whether other members train, and this peer has no share or has not timed a step yet."""
+        assignment = self._assignment
+        is_new = bool(assignment.plan.shares) and not assignment.work.cost.sample_s
+        is_able = not (assignment.is_over or assignment.lacks_data or self._roster.is_crowded)
+        return (assignment.is_outside or is_new) and is_able and bool(self._roster.members())
 
     @property
     def group(self) -> Group | None:

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from murmura.protocols.collective.adaptive.admission import Offer
+from murmura.protocols.collective.adaptive.local_work import LocalWork
 from murmura.protocols.collective.adaptive.planning import adaptive_collective
 from murmura.protocols.collective.forecast import Group, trainers_needed
 from murmura.protocols.collective.plan import WorkReport, member_name
@@ -27,12 +28,12 @@ def lone_plan(step, **options):
     ]
 
 
-def admission_at(step):
+def admission_at(step, own=OWNER):
     """Return that of a lone owner who needs a second for a sample, in a round that is open."""
     spec = CollectiveSpec(recipe="fine-tuning", spares=True)
-    core = adaptive_collective(OWNER, spec, BUDGET, PeerOptions(rng=random.Random(0), founds=True))
+    core = adaptive_collective(own, spec, BUDGET, PeerOptions(rng=random.Random(0), founds=True))
     core.state.ready = True
-    core.state.contacts = tuple(FRIENDS)
+    core.state.contacts = tuple({OWNER, *FRIENDS} - {own})
     assignment = core.planning.assignment
     assignment.fragment.plan = lone_plan(step)
     assignment.follow_plan()
@@ -65,6 +66,23 @@ def test_a_suspended_member_still_gets_the_state_and_an_unlisted_peer_waits():
     assert admission.answer(0.0, stranger, replace(EQUAL, insists=True)).verdict == "join"
     assert admission.answer(0.0, stranger, EQUAL).verdict == "wait"
     assert not admission.open_s
+
+
+def test_a_peer_that_has_the_state_but_no_share_admits_no_new_one():
+    admission = admission_at(300, own=FRIENDS[0])
+    assert admission.answer(0.0, FRIENDS[1], EQUAL).verdict == "wait"
+    assert admission.answer(0.0, FRIENDS[1], replace(EQUAL, insists=True)).verdict == "join"
+
+
+def test_a_member_that_has_just_entered_admits_no_new_one():
+    admission = admission_at(300, own=FRIENDS[0])
+    assignment = admission._assignment
+    (share,) = assignment.plan.shares
+    shares = share, replace(share, name=assignment.name)
+    assignment.fragment.plan = replace(assignment.plan, shares=shares)
+    assignment.work = LocalWork()
+    assignment.follow_plan()
+    assert admission.answer(0.0, FRIENDS[1], EQUAL).verdict == "wait"
 
 
 def test_of_many_at_once_only_those_that_help_download():
