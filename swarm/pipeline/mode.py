@@ -439,6 +439,7 @@ class PipelineMode:
             resting=peer is not None and self._is_resting(peer),
             diverged=bool(diverged),
             disputed=self._is_disputed,
+            only_follows=self._role == "spare",
             warnings=(
                 *self._fork_warnings,
                 *self._superseded.warnings,

@@ -8,7 +8,7 @@ Rules:
   - A round is sent in exact form if that is cheap, and otherwise in compact form. The last step is
     exact, and so is a handover that has the time.
   - Rounds that an audit needs, or that have passed one, are kept beside the newest.
-  - Uploads are paced while the run can train.
+  - Uploads are paced while the run can train. At its end, hosts download before spares do.
 
 Invariant: a member never deletes its newest complete round of the run's history. Stages of
 different steps do not form a model, so keeping only the newest copy of each stage could leave
@@ -317,6 +317,8 @@ class Copies:
         """Start at most one download per stage and per source."""
         if self._hands_over_exactly is not None and not self._is_finished:
             return
+        if self._yields_to_hosts(now_s):
+            return
         holdings = self.holdings
         for choices in self._wanted():
             stages = {copy.stage for copy in self._downloads.values()}
@@ -370,6 +372,20 @@ class Copies:
     @property
     def _is_finished(self) -> bool:
         return self._situation.record.step >= self._settings.steps
+
+    def _yields_to_hosts(self, now_s: float) -> bool:
+        """Tell whether this is a spare whose downloads would delay the hosts' final copies."""
+        view = self._situation.record.view
+        member = view.find(self._me)
+        if not (self._is_finished and member and member.is_spare):
+            return False
+        hosts = (self.holdings.inventories.get(host.peer, Inventory()) for host in view.hosts)
+        final = [set(self.holdings.current(stage)) for stage in range(self._settings.stages)]
+        is_spreading = any(
+            found.busy and not all(one.intersection(found.copies) for one in final)
+            for found in hosts
+        )
+        return is_spreading and now_s < self._finished_s + _FINAL_S_MAX
 
     def _note_finishing(self, now_s: float) -> None:
         if not self._is_finished:
