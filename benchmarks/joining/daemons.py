@@ -1,6 +1,7 @@
 """Tune SmolLM2-135M alone, and with a friend who joins after a fifth of the steps. Needs root.
 
-Each is a real daemon with one core, in a home whose router limits the upload to 20 Mbit/s.
+Each is a real daemon with one core, in a home whose router limits the upload to 20 Mbit/s. The
+Hub is out of reach there, so the friend also downloads the base model from the owner.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ _POLL_S: Final = 1.0
 def main() -> None:
     parser = argparse.ArgumentParser(prog=f"python -m {__spec__.name}", description=__doc__)
     parser.add_argument("text", type=Path, help="a text file of 200 kB or more")
-    parser.add_argument("--tokens", default="40k")
+    parser.add_argument("--tokens", default="80k")
     options = parser.parse_args()
     started_s = time.monotonic()
     with tempfile.TemporaryDirectory() as name:

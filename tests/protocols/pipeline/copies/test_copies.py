@@ -34,7 +34,7 @@ from murmura.protocols.pipeline.copies.messages import (
 )
 from murmura.protocols.pipeline.copies.pacing import Pacer
 from murmura.protocols.pipeline.settings import PipelineSpec
-from murmura.protocols.pipeline.view import Member
+from murmura.protocols.pipeline.view import SPARE, Member
 from murmura.protocols.schema import encode
 from testkit.protocols.pipeline.copies import KEYS, LEADER, ME, OTHER, RECORD, copy_of
 from testkit.protocols.pipeline.swarm import SETTINGS
@@ -90,6 +90,19 @@ def test_no_claimed_speed_postpones_the_next_round_for_long(step_s, ahead):
     core = Copies(ME, replace(SETTINGS, stages=3, steps=10_000), situation, (), random.Random(0))
     told = core.handle(Observed(0.0, situation))
     assert {send.message.next_step for send in told} == {RECORD.step + ahead}
+
+
+@pytest.mark.parametrize("hosts_have_all", [False, True])
+def test_a_spare_downloads_the_final_copies_after_the_hosts(hosts_have_all):
+    members = tuple(replace(m, stage=SPARE) if m.peer == ME else m for m in RECORD.members)
+    record = replace(RECORD, members=members)
+    situation = replace(SITUATION, record=record, built=None, synced=False, state=None)
+    core = Copies(
+        ME, replace(SETTINGS, stages=3, steps=record.step), situation, (), random.Random(0)
+    )
+    copies = tuple(map(copy_of, range(3 if hosts_have_all else 1)))
+    effects = core.handle(Received(0.0, LEADER, Inventory(copies=copies, busy=True)))
+    assert bool(only(Download, effects)) == hosts_have_all
 
 
 def test_a_failed_download_is_repeated_from_another_holder():
