@@ -55,6 +55,8 @@ class Membership:
         self.joiners: dict[PeerID, JoinWanted] = {}
         self.coverage = Coverage(settings.stages, self.full)
         self.plan: HostPlan | None = None
+        self._insisting: set[PeerID] = set()
+        """The members that this leader has admitted to a stage of their operators' choice."""
         self._reserved_until_s = -math.inf
         self._detector = detector
         self._record = Record(index=0, step=0, lead=me, members=())
@@ -95,6 +97,8 @@ class Membership:
                 if member.peer in before:
                     self._fences.let_in(now_s, member.peer)
         self._ratings = self._ratings_in(view)
+        asked = {peer for peer, join in self.joiners.items() if join.insists}
+        self._insisting = {p for p in (self._insisting - self.joiners.keys()) | asked if p in view}
         self.joiners = {p: j for p, j in self.joiners.items() if not self.is_admitted(p, j)}
         self._speeds = {p: speed for p, speed in self._speeds.items() if p in view}
         reports = {} if fresh_step else self.reports
@@ -319,7 +323,12 @@ class Membership:
         return is_recut and self._record.step == settings.first_step
 
     def to_move(self, now_s: float, gone: set[PeerID], *, replicas: int) -> dict[PeerID, int]:
-        """Choose a member to move at once to a stage that is short of replicas. All members must have reported."""
+        """Choose the moves that cannot wait for the end of a step.
+
+        A member moves to a stage that is short of replicas only when all have reported.
+        """
+        if relieved := self._staffing.relieved() - self._insisting - gone:
+            return dict.fromkeys(sorted(relieved), SPARE)
         leaving = any(report.leaving for report in self.reports.values())
         unstaffed = not self._view.staffed(self.settings.stages, replicas)
         needs_no_donor = self.settings.copies or self._record.step == self.settings.first_step
@@ -361,7 +370,8 @@ class Membership:
         index = self._record.index + 1
         members = changed(self._view.members, index, gone=gone, fenced=fenced, moved=moved)
         staffing = self._staffing.of(members, step=self._record.step)
-        for peer in sorted(self.joiners):
+        # Former hosts come first, or others would take their stages without the state.
+        for peer in sorted(self.joiners, key=lambda peer: (not self.joiners[peer].holds, peer)):
             join = self.joiners[peer]
             if len(members) < MEMBERS_MAX:
                 stage = staffing.stage_for(join)

@@ -5,6 +5,7 @@ Rules:
   - A member moves only from a stage that keeps a synced member, and only to one whose state is available.
   - No node is assigned a stage that it reports as too large for its memory.
   - In a run with spares, a peer gets a stage only if that needs a host. Spares move before replicas do.
+    One that still lacks the state becomes a spare again when the former host returns.
 """
 
 from __future__ import annotations
@@ -230,6 +231,15 @@ class Staffing:
             if is_short and (move := self._move_towards(stage, keep=replicas)) is not None:
                 return move
         return None
+
+    def relieved(self) -> set[PeerID]:
+        """Return the replacements that lack a stage's state, although enough later members have it."""
+        found: set[PeerID] = set()
+        for members in self._staying if self._hosts_wanted else ():
+            holders = [status.member.since for status in members.values() if status.synced]
+            if len(holders) >= self._hosts_wanted:
+                found |= {p for p, status in members.items() if status.member.since < min(holders)}
+        return found
 
     def _move_towards(self, stage: int, *, keep: int) -> tuple[PeerID, int] | None:
         """Return the first of the fewest moves that add a member to a stage.

@@ -114,14 +114,20 @@ def test_only_an_operators_choice_makes_a_joiner_a_replica(insists, stage):
     assert stages(swarm) == [0, 1, stage]
 
 
-def test_a_host_that_returns_with_the_only_state_gets_its_stage_back():
+@pytest.mark.parametrize(("insists", "stage"), [(False, SPARE), (True, 1)])
+def test_a_host_that_returns_with_the_only_state_relieves_its_replacement(insists, stage):
     swarm = training(3)
     swarm.cut.add(B)
     swarm.pass_time(TWO_STAGES.election_s)
+    swarm.restart(C)
+    swarm.ledgers[C].wanted_stage = 1
+    swarm.ledgers[C].insists = insists
+    swarm.pass_time(TWO_STAGES.election_s)
+    assert swarm.ledgers[C].stage == 1
     swarm.cut.clear()
     swarm.restart(B, holds=HeldState(1, 1))
     swarm.pass_time(TWO_STAGES.election_s)
-    assert stages(swarm) == [0, 1, 1]
+    assert stages(swarm) == [0, 1, stage]
     assert swarm.ledgers[B].synced
 
 
