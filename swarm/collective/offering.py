@@ -32,9 +32,9 @@ log = logging.getLogger(__name__)
 ADMISSION: Final = Rpc("admission", plain(Offer), plain(Decision), timeout_s=8.0)
 _PROBE_SHARE: Final = 1 / 32
 """Of a state: the most that a link test sends in each direction."""
-_WAIT_S: Final = 0.25
-_ASK_S: Final = 15.0
-"""The longest time between a spare's offers."""
+_PAUSE_MIN_S: Final = 0.25
+_PAUSE_MAX_S: Final = 15.0
+"""Between a spare's offers."""
 _MEASURE_S: Final = 30.0
 """A spare measures again after this long, and then ever less often. Others may have shared the link."""
 
@@ -79,7 +79,11 @@ class Offering:
         return round(admission.another_saves(group, download_s, exchange_s), 2)
 
     async def may_fetch(self, wanted: FetchState) -> bool:
-        """Return False if the members must be polled again first, because time has passed."""
+        """Return False if the members must be polled again first.
+
+        That is so after every measurement, whatever the answer to it: the wanted state may have left
+        the members' history meanwhile, and the core would then discard the download.
+        """
         planning = self._core.planning
         assignment = planning.assignment
         has_share = self._core.state.ready and assignment.plan.share_of(assignment.name)
@@ -141,7 +145,7 @@ class Offering:
         if self._expires_s == math.inf:
             self._expires_s = trio.current_time() + self._valid_s * self._rng.uniform(1, 2)
             self._valid_s *= 2
-        await trio.sleep(min(_ASK_S, max(_WAIT_S, decision.seconds_left / 2)))
+        await trio.sleep(min(_PAUSE_MAX_S, max(_PAUSE_MIN_S, decision.seconds_left / 2)))
 
     def _admitted(self, decision: Decision) -> None:
         planning = self._core.planning

@@ -178,12 +178,14 @@ class AdaptivePlanning:
             case Received(_, peer, Joining(lineage_hash)):
                 self.roster.note_joining(peer, lineage_hash)
             case Received(_, peer, Leaving()):
-                return announcements.member_left(state, peer, self.roster.waits_only_for)
+                effects = announcements.member_left(state, peer, self.roster.waits_only_for)
+                self.roster.note_leaving(peer)
+                return effects
         return ()
 
     def _called(self, peer: PeerID, call: RoundBegins) -> Sequence[CollectiveEffect]:
         fragment = self.assignment.fragment
-        self.roster.heard[peer] = call  # it may be for a state that we are about to have
+        self.roster.note_call(peer, call)
         if self.assignment.is_over or call.line in fragment.hashes[1:]:
             return announcements.called(self._state, peer, call)
         is_averaging = fragment.round != "none" and not self.assignment.is_outside

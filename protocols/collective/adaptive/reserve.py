@@ -152,6 +152,7 @@ class SampledMembership:
                 self._found(frozenset(peers))
             case StatusAnswered(now_s, peer, status):
                 self._failed_s.pop(peer, None)
+                self._roster.silent.discard(peer)
                 if self._is_asleep:
                     self._polled(peer, status)
                 elif self._declines(peer, status):
@@ -162,6 +163,7 @@ class SampledMembership:
                 return replace(event, status=self._following.screen(peer, status))
             case StatusFailed(_, peer):
                 self._pass_over(peer)
+                self._roster.silent.add(peer)
                 self._census.answered(peer, is_active=False)
         return event
 
@@ -186,6 +188,7 @@ class SampledMembership:
         was_crowded = roster.is_crowded
         roster.everybody = self._state.others_among(peers)
         roster.activity.keep_only(peers)
+        roster.silent &= peers
         self._failed_s = {peer: at_s for peer, at_s in self._failed_s.items() if peer in peers}
         if not roster.is_crowded:
             self._is_asleep = False

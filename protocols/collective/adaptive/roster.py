@@ -32,6 +32,8 @@ class Roster:
         """The round that each peer has last announced."""
         self.joining: dict[PeerID, tuple[bytes, float]] = {}
         """The lineage hash of each joining peer, and when it was announced."""
+        self.silent: set[PeerID] = set()
+        """The peers that have left or failed to answer since their last announcement."""
         self.seems_idle = False
         """Members may have stopped waiting for us, because we lacked data."""
         self.was_declined = False
@@ -58,7 +60,7 @@ class Roster:
         lineage_hash = self._assignment.fragment.lineage_hash
         ready = {peer for peer, (its, _) in self.joining.items() if its == lineage_hash}
         ready |= {peer for peer, call in self.heard.items() if call.line == lineage_hash}
-        return frozenset(self.members()) | ready.intersection(self._state.contacts)
+        return frozenset(self.members()) | (ready - self.silent).intersection(self._state.contacts)
 
     def waits_only_for(self, peer: PeerID, index: int) -> bool:
         call = self.heard.get(peer)
@@ -67,8 +69,20 @@ class Roster:
 
     def note_joining(self, peer: PeerID, lineage_hash: bytes) -> None:
         self.joining[peer] = lineage_hash, self._state.now_s
+        self.silent.discard(peer)
         if lineage_hash == self._assignment.fragment.lineage_hash:
             self.activity.resumed(peer)
+
+    def note_call(self, peer: PeerID, call: RoundBegins) -> None:
+        self.heard[peer] = call  # it may be for a state that we are about to have
+        self.silent.discard(peer)
+
+    def note_leaving(self, peer: PeerID) -> None:
+        """The DHT may list it for minutes, and a round in flight may still give it a share."""
+        fragment = self._assignment.fragment
+        if peer in self.everybody:
+            self.silent.add(peer)
+            self.activity.withdrew(peer, max(fragment.version, fragment.round_version))
 
     def note_empty_reports(self, event: MeanArrived, reports: Mapping[bytes, WorkReport]) -> None:
         """A member that has trained none of its samples lacks them, and is not waited for again."""

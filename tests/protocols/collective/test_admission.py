@@ -8,12 +8,16 @@ import pytest
 from murmura.protocols.collective.adaptive.admission import Offer
 from murmura.protocols.collective.adaptive.local_work import LocalWork
 from murmura.protocols.collective.adaptive.planning import adaptive_collective
+from murmura.protocols.collective.events import StatusFailed
 from murmura.protocols.collective.forecast import Group, trainers_needed
+from murmura.protocols.collective.messages import Joining, Leaving
 from murmura.protocols.collective.plan import WorkReport, member_name
 from murmura.protocols.collective.planner import first_plan, is_open_ended, next_plan
 from murmura.protocols.collective.recipe import RECIPES, Budget, Cost
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.state import PeerOptions
+from murmura.protocols.collective.stopping import GONE_S
+from murmura.protocols.core import ContactsFound, Received
 from testkit.fakes.signer import SeededSigner
 
 OWNER, *FRIENDS = (SeededSigner(seed).peer_id for seed in range(13))
@@ -29,6 +33,10 @@ def lone_plan(step, **options):
 
 
 def admission_at(step, own=OWNER):
+    return core_at(step, own).planning.admission
+
+
+def core_at(step, own=OWNER):
     """Return that of a lone owner who needs a second for a sample, in a round that is open."""
     spec = CollectiveSpec(recipe="fine-tuning", spares=True)
     core = adaptive_collective(own, spec, BUDGET, PeerOptions(rng=random.Random(0), founds=True))
@@ -39,7 +47,7 @@ def admission_at(step, own=OWNER):
     assignment.follow_plan()
     assignment.work.timed_step(8, 8.0, 0.0)
     core.planning.admission.averaged(is_open=True)
-    return core.planning.admission
+    return core
 
 
 @pytest.mark.parametrize(
@@ -83,6 +91,35 @@ def test_a_member_that_has_just_entered_admits_no_new_one():
     assignment.work = LocalWork()
     assignment.follow_plan()
     assert admission.answer(0.0, FRIENDS[1], EQUAL).verdict == "wait"
+
+
+@pytest.mark.parametrize("has_share", [False, True])
+def test_no_round_waits_for_a_peer_that_has_left_while_the_dht_lists_it(has_share):
+    core = core_at(300)
+    assignment, roster = core.planning.assignment, core.planning.roster
+    friend = FRIENDS[0]
+    if has_share:
+        (share,) = assignment.plan.shares
+        shares = share, replace(share, name=member_name(friend))
+        assignment.fragment.plan = replace(assignment.plan, shares=shares)
+    joining = Joining(assignment.fragment.lineage_hash)
+    core.handle(ContactsFound(0.0, (friend,)))
+    core.handle(Received(1.0, friend, joining))
+    assert roster.expected() == {friend}
+    core.handle(Received(2.0, friend, Leaving()))
+    core.handle(ContactsFound(3.0 + GONE_S, (friend,)))
+    assert not roster.expected()
+    core.handle(Received(4.0 + GONE_S, friend, joining))
+    assert roster.expected() == {friend}
+
+
+def test_no_round_waits_for_a_joining_peer_that_has_stopped_answering():
+    core = core_at(300)
+    friend = FRIENDS[0]
+    core.handle(Received(1.0, friend, Joining(core.planning.assignment.fragment.lineage_hash)))
+    assert core.planning.roster.expected() == {friend}
+    core.handle(StatusFailed(2.0, friend))
+    assert not core.planning.roster.expected()
 
 
 def test_of_many_at_once_only_those_that_help_download():
