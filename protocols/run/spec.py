@@ -6,6 +6,7 @@ import dataclasses
 import hashlib
 import math
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Annotated, Any, ClassVar, Final, Protocol, TypeVar, runtime_checkable
 
 import msgpack
@@ -102,7 +103,7 @@ class Revision:
     """The run's length before any amendment."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True)
 class RunSpec(_Common):
     """A validated run file: everything that the peers of a run must agree on."""
 
@@ -291,14 +292,14 @@ class RunSpec(_Common):
             raise TypeError(f"a run of mode {self.mode} has no {shape.__name__}")
         return self.table
 
-    @property
+    @cached_property
     def run_id(self) -> RunID:
         """The hash of the original run. Amendments do not change it."""
         if self.amendment is not None:
             return self.amendment.run_id
         return RunID(hashlib.sha256(self.canonical_bytes()).digest())
 
-    @property
+    @cached_property
     def traits(self) -> ModeTraits:
         """What the mode can do with this run's settings."""
         declared = traits_of(self.mode)
