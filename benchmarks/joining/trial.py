@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
-from collections import Counter
+from collections import Counter, defaultdict
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -28,7 +28,7 @@ class Outcome:
     """That model's, on the validation text."""
     samples: dict[str, int]
     catch_up_bytes: dict[str, float]
-    """What each machine had received when it began to train, or when the model was saved."""
+    """The most that each machine received in one stay, until it trained or the model was saved."""
     has_model: dict[str, bool]
     """Whether each friend had the result in the end."""
 
@@ -55,13 +55,22 @@ async def _scenario(folder: Path, job: Job, friends: Friends | None, world: Worl
     for number in range(1, job.hosts):
         _join(world.node(f"host{number}"), job, invite)
     samples = Counter[str]()
-    received: dict[str, float] = {}
+    received = defaultdict[str, float](float)
+    before_stay = defaultdict[str, float](float)
+    training: set[str] = set()
 
     def is_saved() -> bool:
         for name, node in world.nodes.items():
-            if not samples[name]:
-                received[name] = world.internet.access[name].received_bytes
-            samples[name] = max(samples[name], node.progress.samples_trained or 0)
+            total = world.internet.access[name].received_bytes
+            trained = node.progress.samples_trained or 0
+            if not node.is_running:
+                before_stay[name] = total
+                training.discard(name)
+            elif trained:
+                training.add(name)
+            elif name not in training:
+                received[name] = max(received[name], total - before_stay[name])
+            samples[name] = max(samples[name], trained)
         return _has_model("tuned")
 
     async with trio.open_nursery() as nursery:
@@ -76,7 +85,7 @@ async def _scenario(folder: Path, job: Job, friends: Friends | None, world: Worl
     await world.within(120, lambda: not any(node.is_running for node in others))
     assert not world.errors, world.errors
     has_model = {node.name: _has_model(f"{node.name}-model") for node in others}
-    return Outcome(saved_s, _final_loss(owner), dict(samples), received, has_model)
+    return Outcome(saved_s, _final_loss(owner), dict(samples), dict(received), has_model)
 
 
 async def _visit(world: World, name: str, job: Job, friends: Friends, invite: str) -> None:

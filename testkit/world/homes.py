@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 from unittest import mock
 
+from murmura.swarm.pipeline.transfer import lanes
 from murmura.swarm.runtime.averaging import all_reduce
 from murmura.swarm.runtime.calls.deadline import ProgressDeadline
 from murmura.swarm.runtime.calls.guard import MinimumRate
@@ -33,5 +34,6 @@ def connect_homes(
         (ProgressDeadline, "moved", lambda self, amount: moved(self, amount * scale)),
         (MinimumRate, "seconds_for", lambda self, size: seconds_for(self, size * scale)),
         (all_reduce, "_SLOW_BYTES_PER_S", all_reduce._SLOW_BYTES_PER_S / scale),
+        (lanes, "_SLOW_UPLOAD", lanes._SLOW_UPLOAD / scale),
     ):
         mock.patch.object(owner, name, value).start()  # the simulation has its own process
