@@ -380,7 +380,9 @@ class Copies:
         if not (self._is_finished and member and member.is_spare):
             return False
         hosts = (self.holdings.inventories.get(host.peer, Inventory()) for host in view.hosts)
-        final = [set(self.holdings.current(stage)) for stage in range(self._settings.stages)]
+        stages = range(self._settings.stages)
+        kinds = self.holdings.current, self.holdings.best
+        final = [set(copies) for kind in kinds for stage in stages if (copies := kind(stage))]
         is_spreading = any(
             found.busy and not all(one.intersection(found.copies) for one in final)
             for found in hosts

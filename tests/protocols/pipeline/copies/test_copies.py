@@ -92,17 +92,20 @@ def test_no_claimed_speed_postpones_the_next_round_for_long(step_s, ahead):
     assert {send.message.next_step for send in told} == {RECORD.step + ahead}
 
 
-@pytest.mark.parametrize("hosts_have_all", [False, True])
-def test_a_spare_downloads_the_final_copies_after_the_hosts(hosts_have_all):
+@pytest.mark.parametrize("lacked", [None, "exact", "best"])
+def test_a_spare_downloads_the_final_copies_after_the_hosts(lacked):
     members = tuple(replace(m, stage=SPARE) if m.peer == ME else m for m in RECORD.members)
     record = replace(RECORD, members=members)
     situation = replace(SITUATION, record=record, built=None, synced=False, state=None)
     core = Copies(
         ME, replace(SETTINGS, stages=3, steps=record.step), situation, (), random.Random(0)
     )
-    copies = tuple(map(copy_of, range(3 if hosts_have_all else 1)))
-    effects = core.handle(Received(0.0, LEADER, Inventory(copies=copies, busy=True)))
-    assert bool(only(Download, effects)) == hosts_have_all
+    copies = [replace(copy_of(s), form=form) for s in range(3) for form in ("best", "exact")]
+    leaders = tuple(copy for copy in copies if (copy.stage, copy.form) != (2, lacked))
+    effects = core.handle(Received(0.0, LEADER, Inventory(busy=True)))
+    effects += core.handle(Received(0.0, OTHER, Inventory(copies=tuple(copies))))
+    effects += core.handle(Received(0.0, LEADER, Inventory(copies=leaders, busy=True)))
+    assert bool(only(Download, effects)) == (lacked is None)
 
 
 def test_a_failed_download_is_repeated_from_another_holder():
