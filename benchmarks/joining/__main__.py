@@ -36,6 +36,7 @@ AT_MOST: Final = {
     "equal_friend_at_start": 0.56,
     "equal_friend_at_30": 0.85,
     "catch_up_bytes": 1.5,
+    "catch_up_bytes_of_six": 1.5,
     "friends_without_model": 0,
 }
 RECORDS: Final[dict[str, Record]] = {}

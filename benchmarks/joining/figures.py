@@ -32,8 +32,11 @@ def figures(outcomes: Outcomes) -> dict[str, Any]:
         **{figure: cells[name]["time_ratio"] for figure, name in _NAMED.items() if name in cells},
         "friends_without_model": sum(cell["without_model"] for cell in cells.values()),
     }
-    if whole := [cell for name, cell in cells.items() if name.split()[0] in _WHOLE_STATE]:
-        found["catch_up_bytes"] = max(cell["catch_up_bytes"] for cell in whole)
+    for name, cell in cells.items():
+        job, friends = name.split()
+        if job in _WHOLE_STATE:
+            figure = "catch_up_bytes" if FRIENDS[friends].count == 1 else "catch_up_bytes_of_six"
+            found[figure] = max(found.get(figure, 0.0), cell["catch_up_bytes"])
     return found | {"cells": cells}
 
 

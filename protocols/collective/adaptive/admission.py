@@ -27,7 +27,11 @@ _CHEAP_SHARE: Final = 0.02
 _CHEAP_S: Final = 2.0
 """If a download and a trial take less than either of these, trying is better than forecasting."""
 _OPEN_FACTOR: Final = 2.0
-"""A lone member's round lasts this many times the expected downloads."""
+"""A lone member's round lasts at most this many times the expected downloads."""
+_ROOM_FACTOR: Final = 4.0
+"""Its plan is this much longer still, because further peers may be admitted during the round."""
+_SHARED_FACTOR: Final = 1.25
+"""Allows for downloads that share the member's upload unevenly."""
 
 Verdict: TypeAlias = Literal["join", "spare", "wait", "time-link", "time-step"]
 
@@ -159,15 +163,39 @@ class Admission:
 
     @property
     def open_s(self) -> float:
-        """How long its next round should last for the downloads; 0 if there are none."""
+        """How long its next round should be planned for the downloads; 0 if there are none."""
+        return _ROOM_FACTOR * self._downloads_s
+
+    @property
+    def _downloads_s(self) -> float:
         return _OPEN_FACTOR * sum(joiner.download_s for joiner in self._downloading.values())
 
     @property
     def ends_round(self) -> bool:
-        """Whether its current round is too short for them."""
+        """Whether its current round is too short for them, or has given them their time."""
         assignment = self._assignment
-        is_closed = len(assignment.plan.shares) == 1 and not self._is_open
-        return is_closed and not assignment.is_last_round and self.open_s > assignment.plan.round_s
+        plan = assignment.plan
+        if len(plan.shares) != 1 or assignment.is_last_round:
+            return False
+        if not self._is_open:
+            return self._downloads_s > plan.round_s
+        return self._elapsed_s >= max(self._downloads_s, plan.round_s / _ROOM_FACTOR)
+
+    @property
+    def awaits_downloads(self) -> bool:
+        """Whether a peer that has the state should wait for others, which would else miss the round.
+
+        They get the time that they need if their links are as fast as that peer's.
+        """
+        downloading = self._downloading
+        ready = downloading.keys() & self._roster.expected()
+        one_s = min((downloading[peer].download_s for peer in ready), default=0.0)
+        is_partial = len(ready) < len(downloading)
+        return is_partial and self._elapsed_s < _SHARED_FACTOR * len(downloading) * one_s
+
+    @property
+    def _elapsed_s(self) -> float:
+        return self._state.now_s - self._assignment.planned_s
 
     def averaged(self, *, is_open: bool) -> None:
         """Note a new plan, and forget the peers that have entered or gone."""

@@ -293,10 +293,14 @@ class AdaptivePlanning:
         self._stay_before_end()
         if self._state.is_at_end:
             return
-        lineage_hash = self.assignment.fragment.lineage_hash
+        fragment = self.assignment.fragment
         for index, version in self._state.progress.rounds.items():
             for peer in self.roster.members()[:1]:
-                self.roster.heard[peer] = RoundBegins(index, version, lineage_hash)
+                self.roster.heard[peer] = RoundBegins(index, version, fragment.lineage_hash)
+            has_missed = fragment.round == "none" and version <= fragment.round_version
+            if has_missed and self.assignment.is_outside and not self.roster.standby_until:
+                # With its mean, we can enter the next round. No call would come in time for that.
+                self._state.progress.doubt(self._state.now_s)
 
     def _stay_before_end(self) -> None:
         """Only the final average ends the run."""

@@ -153,7 +153,8 @@ class Timing:
         assignment = self._assignment
         is_open = len(assignment.plan.shares) == 1 and not assignment.is_last_round
         has_waited = assignment.is_open_ended or self._state.now_s >= assignment.planned_s + ALONE_S
-        return bool(is_open and has_waited and assignment.fresh and self._roster.expected())
+        is_ready = self._roster.expected() and not self._admission.awaits_downloads
+        return bool(is_open and has_waited and assignment.fresh and is_ready)
 
     def _is_entry_due(self) -> bool:
         """Enter the members' round, or take the run over if they are gone or silent."""

@@ -147,6 +147,49 @@ def test_a_download_begins_only_in_a_round_that_outlasts_it():
     assert lone_plan(990, open_s=1e6).version < BUDGET.steps
 
 
+def opened_for(*friends):
+    """Return a core whose round was planned for the first of these downloads."""
+    core = core_at(300)
+    admission, assignment = core.planning.admission, core.planning.assignment
+    offer = replace(EQUAL, download_s=20.0, exchange_s=8.0)
+    admission.answer(0.0, friends[0], offer)
+    assignment.fragment.plan = lone_plan(300, open_s=admission.open_s)
+    assignment.follow_plan()
+    assert all(admission.answer(0.0, friend, offer).verdict == "join" for friend in friends)
+    return core
+
+
+@pytest.mark.parametrize(("count", "ends_s"), [(1, 40.0), (3, 120.0)])
+def test_an_open_round_lasts_for_the_downloads_that_are_admitted_during_it(count, ends_s):
+    core = opened_for(*FRIENDS[:count])
+    assert core.planning.assignment.plan.round_s >= ends_s
+    for core.state.now_s in (ends_s - 1, ends_s + 1):
+        for friend in FRIENDS[:count]:
+            core.planning.roster.note_joining(friend, b"another state")
+        assert core.planning.admission.ends_round == (core.state.now_s > ends_s)
+
+
+@pytest.mark.parametrize(
+    ("ready", "now_s", "waits"), [(1, 30, True), (2, 30, False), (1, 55, False)]
+)
+def test_the_first_peer_with_the_state_waits_a_while_for_the_others(ready, now_s, waits):
+    core = opened_for(*FRIENDS[:2])
+    core.state.now_s = now_s
+    for friend in FRIENDS[:ready]:
+        core.planning.roster.note_joining(friend, core.planning.assignment.fragment.lineage_hash)
+    assert core.planning.admission.awaits_downloads == waits
+
+
+@pytest.mark.parametrize("has_missed", [False, True])
+def test_a_peer_that_came_too_late_for_a_round_asks_again_for_its_mean(has_missed):
+    core = core_at(300, own=FRIENDS[0])
+    version = core.planning.assignment.plan.version
+    core.planning.assignment.fragment.round_version = version * has_missed
+    core.state.progress.rounds[0] = version
+    core.planning.follow_poll()
+    assert core.state.progress.settled != has_missed
+
+
 def test_a_round_that_ends_early_returns_its_samples_without_a_gap():
     plan = lone_plan(300, open_s=5000.0)
     (share,) = plan.shares
