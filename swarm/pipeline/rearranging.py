@@ -24,8 +24,8 @@ from murmura.swarm.mode import RunContext
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.planning.arranging import recuts_itself
 from murmura.swarm.pipeline.planning.outlook import Outlook, is_prepared, outlook_of, planned_span
-from murmura.swarm.pipeline.transfer.link_test import LINK_TEST, answer_link_test, measure_upload
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller
+from murmura.swarm.runtime.calls.link_test import link_test_wire, time_upload
 
 log = logging.getLogger(__name__)
 
@@ -54,7 +54,7 @@ class Rearranging:
         flops: float,
         insists: bool,
     ) -> None:
-        self.endpoints = LINK_TEST.serve(answer_link_test)
+        self.endpoints = link_test_wire()
         self.prepared_recut: Recut | None = None
         """One that pays by this node's own forecast, and whose hosts have their layers."""
         self._context = context
@@ -177,6 +177,6 @@ class Rearranging:
                 rest_s = _RETRY_S
                 with suppress(*CALL_FAILURES):
                     other = self._context.rng.choice(others)
-                    self._upload_bytes_s = await measure_upload(self._caller, other)
+                    self._upload_bytes_s = await time_upload(self._caller, other)
                     rest_s = _MEASURE_AGAIN_S
                 await trio.sleep(rest_s)

@@ -45,11 +45,11 @@ class Pair:
     """Of `there`."""
 
     async def serve(
-        self, answer: Callable[[Incoming], Awaitable[Answer]], **options: Any
+        self, answer: Callable[[Incoming], Awaitable[Answer]], name: str = SERVICE, **options: Any
     ) -> Service:
         accept = options.pop("accept", lambda peer, hello: None)
         service = Service(
-            self.there, SERVICE, answer=answer, accept=accept, guard=self.guard, **options
+            self.there, name, answer=answer, accept=accept, guard=self.guard, **options
         )
         await service.start()
         return service

@@ -57,23 +57,42 @@ def link_test_wire() -> dict[str, Endpoint]:
 
 async def time_link(caller: Caller, peer: PeerID, bytes_max: int) -> LinkSpeed:
     """Send ever longer messages in each direction, up to `bytes_max`. Raises one of CALL_FAILURES."""
-    largest = min(_BYTES_MAX, max(_BYTES_MIN, bytes_max))
+    probe = _Probe(caller, peer, min(_BYTES_MAX, max(_BYTES_MIN, bytes_max)))
+    round_trip_s = await probe.round_trip_s()
+    upload_bytes_s = await probe.rate(round_trip_s, sends=True)
+    return LinkSpeed(round_trip_s, upload_bytes_s, await probe.rate(round_trip_s, sends=False))
 
-    async def seconds(sent: int = 0, received: int = 0) -> float:
-        began_s = trio.current_time()
-        await LINK_TEST.exchange(caller, peer, Padding(received), _padding(sent))
-        return trio.current_time() - began_s
 
-    async def rate(*, sends: bool) -> float:
+async def time_upload(caller: Caller, peer: PeerID) -> float:
+    """Return the bytes per second on a link that is in use, erring low. Raises one of CALL_FAILURES."""
+    probe = _Probe(caller, peer, _BYTES_MAX, transfer_share_min=0.5)
+    return await probe.rate(await probe.round_trip_s(), sends=True)
+
+
+@dataclass(frozen=True, slots=True)
+class _Probe:
+    caller: Caller
+    peer: PeerID
+    bytes_max: int
+    transfer_share_min: float = 0.0
+    """Of a call's time. Other traffic can make the round trip seem as long as the whole call."""
+
+    async def round_trip_s(self) -> float:
+        return min(await self._seconds(), await self._seconds())  # the first call opens the stream
+
+    async def rate(self, round_trip_s: float, *, sends: bool) -> float:
         size = _BYTES_MIN
         while True:
-            total_s = await (seconds(sent=size) if sends else seconds(received=size))
-            if total_s >= round_trip_s + _ENOUGH_S or size == largest:
-                return size / max(_TRANSFER_S_MIN, total_s - round_trip_s)
-            size = min(largest, size * _GROWTH)
+            total_s = await (self._seconds(sent=size) if sends else self._seconds(received=size))
+            if total_s >= round_trip_s + _ENOUGH_S or size == self.bytes_max:
+                least_s = max(_TRANSFER_S_MIN, self.transfer_share_min * total_s)
+                return size / max(least_s, total_s - round_trip_s)
+            size = min(self.bytes_max, size * _GROWTH)
 
-    round_trip_s = min(await seconds(), await seconds())  # the first call opens the stream
-    return LinkSpeed(round_trip_s, await rate(sends=True), await rate(sends=False))
+    async def _seconds(self, sent: int = 0, received: int = 0) -> float:
+        began_s = trio.current_time()
+        await LINK_TEST.exchange(self.caller, self.peer, Padding(received), _padding(sent))
+        return trio.current_time() - began_s
 
 
 def _padding(byte_count: int) -> tuple[WireTensor, ...]:
