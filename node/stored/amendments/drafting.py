@@ -86,6 +86,10 @@ class Request:
     stages: int = 0
     force: bool = False
 
+    @property
+    def changes_training(self) -> bool:
+        return bool(self.length or self.lr or self.data or self.recut)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Drafter:

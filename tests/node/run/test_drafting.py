@@ -6,6 +6,9 @@ from pathlib import Path
 import pytest
 
 from murmura.node.errors import ConfigError, NodeError
+from murmura.node.machine.host.identity import Identity
+from murmura.node.machine.host.paths import Paths
+from murmura.node.stored.amendments import signing
 from murmura.node.stored.amendments.drafting import Drafter, NewLength, Request
 from murmura.node.stored.amendments.store import Store
 from murmura.protocols.amendments.chain import Chain
@@ -114,3 +117,12 @@ def test_a_pipeline_continues_only_if_all_hosts_can(tmp_path):
 def test_a_pipeline_that_cannot_continue_is_refused(tmp_path, standings, reason):
     with pytest.raises(ConfigError, match=reason):
         draft(tmp_path, Chain(PIPELINE), *standings)
+
+
+def test_an_automatic_recut_is_refused_during_a_dispute(tmp_path, monkeypatch):
+    answers = {"status": {"services": {"pipeline": {"audits": {"halted": True}}}}}
+    monkeypatch.setattr(signing, "daemon_of", lambda paths: answers.__getitem__)
+    paths = Paths(tmp_path, tmp_path)
+    Identity.load_or_create(paths.identity)
+    with pytest.raises(ConfigError, match="a host is accused"):
+        signing.recut_running(paths, Store(tmp_path, PIPELINE), OWNER, print)

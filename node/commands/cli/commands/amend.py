@@ -31,8 +31,8 @@ from murmura.node.machine.host.paths import Paths
 from murmura.node.modes import info_of
 from murmura.node.stored.amendments.drafting import Drafter, NewLength, Request
 from murmura.node.stored.amendments.keys import find_key
-from murmura.node.stored.amendments.running import ask_furthest, ask_standings, daemon_of
-from murmura.node.stored.amendments.signing import amended_chain
+from murmura.node.stored.amendments.running import daemon_of
+from murmura.node.stored.amendments.signing import amended_chain, drafter_for
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.amendments.weights import Daemon, Rewind
 from murmura.node.stored.forecast.memory import check_fits
@@ -45,15 +45,10 @@ from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.allowlist import ALLOWED_MAX
 from murmura.protocols.amendments.amendment import CONTINUE
 from murmura.protocols.amendments.chain import Chain
-from murmura.protocols.amendments.disks import Furthest
-from murmura.protocols.amendments.hold import permit_statement
-from murmura.protocols.amendments.standing import Standing
 from murmura.protocols.ids import PeerID
 from murmura.protocols.shown import shown
-from murmura.protocols.status.node import NodeStatus
 
 _PEER_OPTIONS: Final = ("allow", "disallow", "ban", "unban")
-_TRAINING_OPTIONS: Final = ("steps", "tokens", "passes", "lr", "data", "recut")
 
 
 class _Length(click.ParamType[NewLength]):
@@ -176,34 +171,14 @@ def command(
         with ExitStack() as stack:
             if (daemon := daemon_of(paths)) is None:
                 stack.enter_context(exclusive(paths.lock))
-            elif given.keys() & {*_TRAINING_OPTIONS, "recut"} and "rewind" not in given:
-                _refuse_during_dispute(daemon)
-            me = Identity.load(paths.identity).peer_id
-            drafter = Drafter(
-                store=store,
-                chain=chain,
-                daemon=daemon,
-                me=me,
+            request = _request(given, chain, daemon)
+            drafter = replace(
+                drafter_for(request, paths, store, daemon, signer, _say),
                 members=_members(store, daemon, given),
-                say=_say,
-                standings=_standings(chain, daemon, given),
-                furthest=_furthest(chain, daemon, given),
                 check_fits=partial(check_fits, config=node.settings().config),
-                permit=signer.sign(permit_statement(chain, me)),
             )
-            chain = _amend(drafter, _request(given, chain, daemon), signer)
+            chain = _amend(drafter, request, signer)
     _show(chain, as_json=as_json)
-
-
-def _refuse_during_dispute(daemon: Daemon) -> None:
-    """An amendment would make a faulty host's work the start of the run."""
-    status: NodeStatus = daemon("status")
-    audits = status["services"].get("pipeline", {}).get("audits")
-    if audits and audits.get("halted"):
-        raise ConfigError(
-            "a host is accused of wrong results, and its work is still in the model",
-            "settle that first, as `murmura status` describes",
-        )
 
 
 def _store_of(paths: Paths) -> Store:
@@ -263,25 +238,6 @@ def _members(store: Store, daemon: Daemon | None, given: dict[str, Any]) -> froz
     if len(members) > room:
         _say(f"The allowlist has room for only {room} of the {len(members)} known members.")
     return frozenset(members[:room])
-
-
-def _standings(chain: Chain, daemon: Daemon | None, given: dict[str, Any]) -> tuple[Standing, ...]:
-    """Ask where the members are, if training is to continue, or a pipeline is to discard steps."""
-    if "rewind" in given:
-        is_needed = bool(info_of(chain.run.mode).stages(chain.run))
-    else:
-        is_needed = bool(given.keys() & _TRAINING_OPTIONS) and chain.original.shares_steps
-    if daemon is None or not is_needed:
-        return ()
-    return ask_standings(daemon)
-
-
-def _furthest(chain: Chain, daemon: Daemon | None, given: dict[str, Any]) -> Furthest | None:
-    """Ask what the members have stored, if a pipeline may restart."""
-    may_restart = given.keys() & {*_TRAINING_OPTIONS, "rewind"}
-    if daemon is None or not (may_restart and info_of(chain.run.mode).stages(chain.run)):
-        return None
-    return ask_furthest(daemon)
 
 
 def _amend(drafter: Drafter, request: Request, key: Identity) -> Chain:
