@@ -423,12 +423,14 @@ class TrainingService:
             progress["warnings"].append(self._gpu.warning)
         common: TrainingSection = {
             "final_sha256": self._ending.sha256 or None,
-            "another_machine_saves": another_machine_saves(self._participation.run, live),
             "forecast": [dataclasses.asdict(part) for part in self._forecasts],
         }
         if self._files.shards:
             common["shards"] = self._files.shards.feed.detail()
-        return {**progress, **self._validation_status(), **common, **self._mode.detail()}
+        own = self._mode.detail()
+        if "another_machine_saves" not in own:
+            common["another_machine_saves"] = another_machine_saves(self._participation.run, live)
+        return {**progress, **self._validation_status(), **common, **own}
 
     def _validation_status(self) -> ValidationStatus:
         participation = self._participation
