@@ -512,7 +512,7 @@ class MoeMode:
                 step=min(pace.step, steps - 1),
                 steps=steps,
                 finished=False,
-                waiting_for="the final model (a spare: calls to its experts would slow the run down)",
+                waiting_for="the final model (a spare: with its experts, the run would not end sooner)",
                 resting=True,
                 only_follows=True,
             )

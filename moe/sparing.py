@@ -1,4 +1,4 @@
-"""With `moe.spares`, a new node stays out of a run that it would slow down, until the run needs it.
+"""With `moe.spares`, a new node stays out of a run that it would not shorten, until the run needs it.
 
 A member reports its pace, and the new node forecasts the steps with its own link. A false report
 only makes that node wait, or join as it would without spares.
@@ -15,7 +15,7 @@ from typing import Annotated, Final
 import trio
 
 from murmura.moe.planning.info import MODE
-from murmura.moe.planning.timing import is_slowed_by_joiner
+from murmura.moe.planning.timing import joiner_saves
 from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.settings import MoeSpec
@@ -111,12 +111,10 @@ class Sparing:
         except CALL_FAILURES as error:
             log.info("a member has not reported its pace: peer=%s reason=%s", member, error)
             return _ASK_S if self.reported else _WAIT_S
-        if not is_slowed_by_joiner(
-            context.run, len(members), pace.samples_per_second, self._upload_bytes_s
-        ):
+        if joiner_saves(context.run, len(members), pace.samples_per_second, self._upload_bytes_s):
             return 0.0
         if self.reported is None:
-            log.info("this node is a spare: calls to its experts would slow the run down")
+            log.info("this node is a spare: with its experts, the run would not end sooner")
         self.reported = pace
         return _ASK_S
 

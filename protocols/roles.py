@@ -46,3 +46,12 @@ def saved_share(present_s: float, changed_s: float) -> float:
     """Return the share of the remaining time that a change saves; 0 on a tie."""
     share = 1 - changed_s / present_s if present_s else 0.0
     return share if share > TIE_SHARE else 0.0
+
+
+def seconds_with_joiner(present_s: float, grown_s: float, ready_s: float) -> float:
+    """Return the time that remains if a group grows after `ready_s`, and trains as it is until then.
+
+    Args:
+      present_s, grown_s: The time that each group would take for all the remaining work.
+    """
+    return ready_s + grown_s * (1 - ready_s / present_s) if ready_s < present_s else present_s

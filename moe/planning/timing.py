@@ -15,6 +15,7 @@ from murmura.protocols.activations import BLOCK
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.gossip.trust import probe_rows, tested_models, tested_steps
 from murmura.protocols.moe.settings import MoeSpec, sizes_of
+from murmura.protocols.roles import saved_share
 from murmura.protocols.run import RunSpec
 from murmura.swarm.gossip.timing import Pace
 from murmura.swarm.inputs.models.footprint import optimizer_vectors
@@ -57,20 +58,20 @@ def estimate(run: RunSpec, nodes: int, speed: MemberSpeed) -> Estimate:
         return step_time(run, hosts, rates, speed.upload_bytes_s, overhead_s=speed.overhead_s)
 
     hosts = min(nodes, spec.nodes_to_start) if spec.spares else nodes
-    while hosts < nodes and step_of(hosts + 1).seconds <= step_of(hosts).seconds:
+    while hosts < nodes and saved_share(step_of(hosts).seconds, step_of(hosts + 1).seconds):
         hosts += 1
     found = Estimate.of_steps(run, hosts, speed, load(run, hosts), step_of(hosts))
     return replace(found, active_nodes=hosts if spec.spares else None)
 
 
-def is_slowed_by_joiner(run: RunSpec, nodes: int, rate: float, upload_bytes_s: float) -> bool:
-    """Tell whether steps take longer with a further member on this link.
+def joiner_saves(run: RunSpec, nodes: int, rate: float, upload_bytes_s: float) -> float:
+    """Return the share of a step's time that a further member on this link saves; 0 on a tie.
 
     Args:
       rate: a member's samples per second. In a group it includes waiting, which is then assumed to stay.
     """
     present_s = _pace(run, nodes).samples / (nodes * rate)
-    return step_time(run, nodes + 1, [rate], upload_bytes_s).seconds > present_s
+    return saved_share(present_s, step_time(run, nodes + 1, [rate], upload_bytes_s).seconds)
 
 
 def load(run: RunSpec, nodes: int) -> StepLoad:

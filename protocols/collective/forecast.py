@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from murmura.protocols.collective.recipe import Budget, Cost, Setup, best_setup
-from murmura.protocols.roles import Arrangement, best_arrangement, saved_share
+from murmura.protocols.roles import Arrangement, best_arrangement, saved_share, seconds_with_joiner
 
 _SIZES: Final = (1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48)
 """Group sizes between these differ too little to be worth a forecast in every round."""
@@ -72,10 +72,8 @@ def seconds_left(
     later = grown(group, joiners)
     download_s = sum(joiner.download_s for joiner in joiners)
     ready_s = download_s * (_REPLAY_FACTOR if len(group.costs) > 1 else 1.0) + later.link_s
-    if ready_s >= present_s:
-        return present_s + group.link_s
-    # No training overlaps the last average.
-    return ready_s + later.seconds(budget, samples * (1 - ready_s / present_s)) + later.link_s
+    last = later if ready_s < present_s else group  # no training overlaps its last average
+    return seconds_with_joiner(present_s, later.seconds(budget, samples), ready_s) + last.link_s
 
 
 def joining_saves(

@@ -115,8 +115,8 @@ class MoeSpec:
     nodes_to_start: Annotated[int, Range(1, 1024)] = 1
     """Nodes required before experts are created, including this one."""
     spares: bool = False
-    """A further node measures its link first. It stays a spare while calls to its experts would slow
-    the run down, and joins when experts lack a host, or for the result."""
+    """A further node measures its link first. It stays a spare while the run would not end sooner
+    with its experts, and joins when experts lack a host, or for the result."""
     keepers: Annotated[int, Range(0, 16)] = 1
     """Other nodes that back up an expert's latest snapshot."""
     snapshot_every_s: Annotated[float, Range(0.5, 3600.0)] = 5.0

@@ -1,6 +1,6 @@
 import pytest
 
-from murmura.protocols.roles import Arrangement, best_arrangement, saved_share
+from murmura.protocols.roles import Arrangement, best_arrangement, saved_share, seconds_with_joiner
 
 
 @pytest.mark.parametrize(
@@ -21,3 +21,9 @@ def test_the_smallest_group_trains_unless_a_larger_one_ends_clearly_sooner(optio
 def test_a_tie_or_a_loss_saves_nothing():
     assert [saved_share(100, seconds) for seconds in (50, 97, 200)] == [0.5, 0, 0]
     assert saved_share(0, 0) == 0
+
+
+def test_a_joiner_shares_only_the_work_that_remains_once_it_is_ready():
+    times = [seconds_with_joiner(100, 50, ready_s) for ready_s in (0, 40, 100, 300)]
+    assert times == [50, 70, 100, 100]
+    assert seconds_with_joiner(0, 0, 0) == 0

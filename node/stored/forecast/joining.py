@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from murmura.node.modes import info_of
-from murmura.protocols.roles import saved_share
+from murmura.protocols.roles import saved_share, seconds_with_joiner
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Progress
 from murmura.swarm.runtime.planning.estimates import ASSUMED_UPLOAD_BYTES_S, MemberSpeed
@@ -40,8 +40,7 @@ def prospect(run: RunSpec, speed: MemberSpeed, state: RunState) -> Prospect:
     present = info.estimator(run, members, speed)
     grown = info.estimator(run, members + 1, speed)
     present_s = left * present.seconds
-    ready_s = min(present_s, present.join_seconds or 0.0)
-    grown_s = ready_s + (present_s - ready_s) * grown.seconds / present.seconds
+    grown_s = seconds_with_joiner(present_s, left * grown.seconds, present.join_seconds or 0.0)
     saves = saved_share(present_s, grown_s)
     return Prospect(
         seconds_left=present_s,

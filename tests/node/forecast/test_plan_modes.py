@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from murmura.moe.planning.timing import load, step_time
+from murmura.moe.planning.timing import estimate, joiner_saves, load, step_time
 from murmura.node.commands.cli.entry import run as cli
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.faster_mode import faster_mode_warning
@@ -14,6 +14,7 @@ from murmura.node.commands.create.run_file import create_run_file
 from murmura.node.stored.forecast.equivalents import in_other_modes, with_best_activations
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.run_file.reading import read_run_file
+from murmura.swarm.runtime.planning.estimates import MemberSpeed
 from testkit.node.create.findings import cpu_machine
 from testkit.node.forecast.runs import SPEED, write_run
 from tests.node.forecast.plans import plan
@@ -85,6 +86,20 @@ def test_a_row_goes_once_to_a_host_that_has_any_of_its_experts(runs):
 
 def with_keys(run, **keys):
     return replace(run, table=replace(run.table, **keys))
+
+
+@pytest.mark.parametrize(("saves", "hosts"), [(0.0, 1), (0.03, 1), (0.2, 2)])
+def test_a_further_host_of_experts_is_a_spare_on_a_tie(runs, monkeypatch, saves, hosts):
+    run = with_keys(runs["moe"], spares=True, nodes_to_start=1)
+    alone = step_time(run, 1, [1.0], HOME)
+    alone_s = load(run, 1).samples
+
+    def forecast(run, nodes, *speeds, **options):
+        return replace(alone, seconds=alone_s * (1 - saves) ** (nodes - 1))
+
+    monkeypatch.setattr("murmura.moe.planning.timing.step_time", forecast)
+    assert estimate(run, 2, MemberSpeed(1.0, 0.0, HOME, (1.0,))).active_nodes == hosts
+    assert joiner_saves(run, 1, 1.0, HOME) == pytest.approx(saves * (hosts - 1))
 
 
 def test_four_bit_rows_halve_the_traffic(runs):
