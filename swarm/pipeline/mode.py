@@ -670,6 +670,7 @@ class PipelineMode:
             load=functools.partial(self._resuming.load, found),
             new_epoch=self._forcing.awaits_term or (node_options.new_epoch and is_first_start),
             gives_way=self._given_up is not None,
+            is_private=self._context.run_key is not None,
         )
 
     def _start_copying(

@@ -812,6 +812,7 @@ class PipelinePeer:
             self._new_rng(),
             new_epoch=restart.new_epoch,
             gives_way=restart.gives_way,
+            is_private=restart.is_private,
             begin=self._begin_again,
             note=self.hooks.record_learned,
         )

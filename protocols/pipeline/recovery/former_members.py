@@ -10,6 +10,8 @@ Rules:
   - A node that waits long introduces its former members to each other, because the holders of a step and the voters
     may never have met. That gives the introducer no power that its own offers lack. An introduced peer is listened to,
     but not waited for.
+  - In a private run, such a node also listens to an unknown peer whose record continues its own and names them both:
+    that peer was admitted while this node was cut off. Records are not signed, so in a public run anyone could say that.
   - Former members cannot make a node abandon a history that is longer than theirs: one of them may have forced a term
     of its own while the others continued.
 """
@@ -91,7 +93,7 @@ class Circle:
             self.others |= frozenset(before)
 
     def meet(self, peers: Iterable[PeerID]) -> None:
-        """Add the peers that a member or a former member has introduced."""
+        """Add peers that this node has not been in the run with, as far as it knows."""
         if len(self.introduced) < FORMER_MEMBERS_MAX:
             self.introduced |= frozenset(peers)
 

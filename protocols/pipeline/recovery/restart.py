@@ -158,6 +158,7 @@ class Restart:
       incarnation: That of the member which this node will become.
       new_epoch: The operator allows the present nodes to resume without a quorum.
       gives_way: This node's history has lost a fork, so it starts by joining the other one (`merge`).
+      is_private: Every peer that can send to this node has the run's invite.
     """
 
     def __init__(
@@ -171,6 +172,7 @@ class Restart:
         now_s: float,
         new_epoch: bool = False,
         gives_way: bool = False,
+        is_private: bool = False,
     ) -> None:
         self.me = me
         self.phase = Phase.WAITING
@@ -179,6 +181,7 @@ class Restart:
         self._settings = settings
         self._rng = rng
         self._new_term = new_epoch
+        self._is_private = is_private
         self._newest = disk.newest
         self._before = frozenset(disk.before)
         self._circle = Circle(me, incarnation, disk.others, settings.silence_s)
@@ -246,6 +249,8 @@ class Restart:
         if isinstance(message, Running) and self._ends(peer, message.record):
             self._join(now_s, peer)
             return [Join(True)]
+        if isinstance(message, Back) and self._has_joined_unseen(peer, message.newest):
+            self._circle.meet((peer,))
         if peer == self.me or not self.listens_to(peer):
             return []
         match message:
@@ -270,6 +275,13 @@ class Restart:
                 return self._answered(now_s, peer, message)
             case _:
                 assert_never(message)
+
+    def _has_joined_unseen(self, peer: PeerID, theirs: Record) -> bool:
+        """Return whether to believe an unknown peer that it became a fellow member after this node's last record."""
+        if self.listens_to(peer) or not (self._is_private and self._has_waited_long):
+            return False
+        names_both = peer in theirs.view and self.me in theirs.view
+        return names_both and continues_from(theirs, self._newest)
 
     def _back(self, now_s: float, peer: PeerID, back: Back) -> list[Effect]:
         if self._is_impossible(back.newest):

@@ -74,6 +74,7 @@ class RestartOptions:
     new_epoch: bool = False
     gives_way: bool = False
     """The history on disk has lost a fork (`merging`)."""
+    is_private: bool = False
 
 
 def read_disk(
@@ -191,6 +192,7 @@ class Restarting:
         *,
         new_epoch: bool,
         gives_way: bool,
+        is_private: bool,
         begin: Callable[[Record, Offer], None],
         note: Callable[[Record], None],
     ) -> None:
@@ -214,6 +216,7 @@ class Restarting:
             now_s=trio.current_time(),
             new_epoch=new_epoch,
             gives_way=gives_way,
+            is_private=is_private,
         )
         self._driver: Driver[Event] = Driver(
             handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s

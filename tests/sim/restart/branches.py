@@ -15,6 +15,7 @@ _MALFORMED: Final = "nobody sends what is malformed here"
 _ONE_RECORD: Final = "members propose what they can begin with, and nobody lies"
 _EXCUSED: Final = {
     "former_members.Circle.learned: if len(self.others) < 2 * FORMER_MEMBERS_MAX: no": "needs thousands of peers",
+    "former_members.Circle.meet: if len(self.introduced) < FORMER_MEMBERS_MAX: no": "needs thousands of peers",
     "restart.Restart._back: if self._is_impossible(back.newest): yes": _MALFORMED,
     "restart.Restart._decided: if self._is_impossible(record): yes": _MALFORMED,
     "restart.Restart._asked: if ballot.peer != peer or ballot.round > ROUND_MAX: yes": _MALFORMED,

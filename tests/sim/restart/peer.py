@@ -100,6 +100,7 @@ class RestartPeer(SimPeer):
             now_s=self.now_s,
             new_epoch=self.has_word and not gives_way,
             gives_way=gives_way,
+            is_private=True,
         )
         self.drove(self.core)
 

@@ -7,6 +7,7 @@ import dataclasses
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.recovery.former_members import (
     FORMER_MEMBERS_MAX,
+    Circle,
     FormerMembers,
     continues_from,
 )
@@ -108,3 +109,10 @@ def test_who_may_have_a_stage_is_named() -> None:
         .no_stages("nobody has stage 1")
         .endswith("and no member is missing")
     )
+
+
+def test_introductions_are_bounded() -> None:
+    circle = Circle(A, 1, (), silence_s=1.0)
+    for number in range(FORMER_MEMBERS_MAX + 1):
+        circle.meet([PeerID(b"peer %d" % number)])
+    assert len(circle.introduced) == FORMER_MEMBERS_MAX

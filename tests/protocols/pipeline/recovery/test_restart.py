@@ -479,6 +479,29 @@ def test_a_voter_resumes_with_a_holder_that_it_has_never_met() -> None:
     assert world.begun.keys() == {IDS[1], IDS[2]}
 
 
+@pytest.mark.parametrize(
+    ("is_private", "theirs", "is_believed"),
+    [
+        (True, record(members=3, index=132), True),
+        (False, record(members=3, index=132), False),
+        (True, record(members=3, index=129), False),
+        (True, record(members=2, index=132), False),
+    ],
+    ids=["private", "public", "older", "not a member"],
+)
+def test_a_long_wait_ends_with_a_peer_that_was_admitted_while_this_node_was_cut_off(
+    is_private: bool, theirs: Record, is_believed: bool
+) -> None:
+    disk = Disk(newest=record(members=2), claims=(offer(1, 120),))
+    core = Restart(IDS[1], 1, SETTINGS, disk, random.Random(1), now_s=0.0, is_private=is_private)
+    back = Back(8, theirs, (offer(2, 120),))
+    core.handle(Heard(0.0, IDS[2], back))
+    assert IDS[2] not in core.members, "the known members may come yet"
+    core.handle(Tick(30.0))
+    core.handle(Heard(30.0, IDS[2], back))
+    assert core.listens_to(IDS[2]) == (IDS[2] in core.members) == is_believed
+
+
 def test_a_member_that_is_still_leaving_is_waited_for() -> None:
     world = World()
     last = record(members=2)
