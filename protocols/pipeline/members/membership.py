@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Final
 
 from murmura.protocols.ids import PeerID
@@ -15,7 +15,7 @@ from murmura.protocols.pipeline.events import LedgerSettings
 from murmura.protocols.pipeline.members.backoff import Backoff
 from murmura.protocols.pipeline.members.balance import Balance
 from murmura.protocols.pipeline.members.failure_detector import FailureDetector
-from murmura.protocols.pipeline.members.matching import Rating, moves_by_speed
+from murmura.protocols.pipeline.members.matching import Rating, moves_by_speed, replacements
 from murmura.protocols.pipeline.members.placement import HostPlan, MemberStatus, Staffing, unknown
 from murmura.protocols.pipeline.messages import JoinWanted, Speed, TallyReport
 from murmura.protocols.pipeline.steps.coverage import Coverage
@@ -37,6 +37,8 @@ _ACCUSED_STEPS: Final = 1000
 """A rejected gradient is remembered for this long."""
 _RESERVED_S: Final = 600.0
 """After a recut, a stage waits for its own host until no peer has joined for this long."""
+_TOGETHER_S: Final = 60.0
+"""For this long after every stage has a host, a slow one has loaded too little to keep its stage."""
 _FENCE_DOUBLINGS_MAX: Final = 2
 """Kept low: a trainer believes a disputed claim, so its microbatch is not recomputed until the fence (seed 51)."""
 
@@ -56,6 +58,8 @@ class Membership:
         self.coverage = Coverage(settings.stages, self.full)
         self.plan: HostPlan | None = None
         self._reserved_until_s = -math.inf
+        self._unstaffed_s = -math.inf
+        """When a stage last lacked a host."""
         self._detector = detector
         self._record = Record(index=0, step=0, lead=me, members=())
         self._view = View(())
@@ -81,6 +85,8 @@ class Membership:
         """Update the state for the members of a new record."""
         before = self._view
         view = record.view
+        if not self._is_staffed(before):
+            self._unstaffed_s = now_s
         self._record = record
         self._view = view
         if len(view) > len(before):
@@ -371,22 +377,30 @@ class Membership:
                 members.append(member)
                 staffing.put(unknown(member))
         members.sort(key=lambda member: member.peer)
-        matched = self._matched(View(tuple(members)))
-        return tuple(changed(members, index, gone=set(), fenced=set(), moved=matched))
+        return tuple(self._matched(now_s, members))
 
-    def _matched(self, view: View) -> dict[PeerID, int]:
-        """Return the moves by speed, if this is the view with which training can start."""
+    def _matched(self, now_s: float, members: list[Member]) -> list[Member]:
+        """Return the members after the moves by speed, if training is about to start with them."""
         settings = self.settings
-        if self._record.step != settings.first_step or self.coverage.begun:
-            return {}
-        was_staffed = self._view.staffed(settings.stages, settings.replicas_to_start)
-        if was_staffed or not view.staffed(settings.stages, settings.replicas_to_start):
-            return {}
-        return moves_by_speed(view.hosts, self._ratings_in(view), settings.speeds)
+        view = View(tuple(members))
+        has_begun = self._record.step != settings.first_step or self.coverage.begun
+        if has_begun or not self._is_staffed(view):
+            return members
+        ratings = self._ratings_in(view)
+        moving = partial(changed, index=self._record.index + 1, gone=set(), fenced=set())
+        is_first = not self._is_staffed(self._view)
+        if is_first and settings.speeds:
+            members = moving(members, moved=moves_by_speed(view.hosts, ratings, settings.speeds))
+        is_early = is_first or now_s < self._unstaffed_s + _TOGETHER_S
+        moves = replacements(members, ratings, settings.speeds) if is_early else {}
+        return moving(members, moved=moves)
+
+    def _is_staffed(self, view: View) -> bool:
+        return view.staffed(self.settings.stages, self.settings.replicas_to_start)
 
     def _ratings_in(self, view: View) -> dict[PeerID, Rating]:
         """A member that was just admitted has not reported yet, so ratings outlast their messages."""
-        if not self.settings.speeds:
+        if not (self.settings.speeds or self.settings.hosts_wanted):
             return {}
         messages = self.reports | self.joiners
         ratings = self._ratings | {peer: Rating(m.flops, m.fits) for peer, m in messages.items()}

@@ -25,6 +25,7 @@ _SHELL_ONLY: Final = (
 """Modules used by the shells alone: the wire form of calls, signatures, checks of tensors, the table of the run file."""
 _FROM_DISK: Final = ("former_members", "resume_quorum", "lost_majority", "restart", "merge")
 """How a run goes on that has lost its members: `tests.sim.restart` walks through these."""
+_RATED: Final = "machines have ratings only in the seeds of test_unequal_machines"
 
 _TOO_MANY: Final = "needs thousands of peers; a unit test has a smaller limit"
 _MANY: Final = "only from 128 members on, as in tests.sim.scale; a unit test has a smaller limit"
@@ -38,6 +39,8 @@ _REJECTING: Final = (
 )
 _SPARES: Final = "runs have spares only in the seeds and the unit tests of test_spares"
 _EXCUSED: Final = {
+    "membership.Membership._matched: if is_first and settings.speeds: yes": _RATED,
+    "membership.Membership._ratings_in: if not (self.settings.speeds or self.settings.hosts_wanted): no": _RATED,
     "membership.Membership.take_report: if not member.is_spare: no": _SPARES,
     "membership.Membership.is_replaceable: if member is not None and member.is_spare: yes": _SPARES,
     "membership.Membership.to_move: if self._awaits_recut_hosts and now_s < self._reserved_until_s: yes": _SPARES,
@@ -116,7 +119,7 @@ MEASURED: Final = Measured(
         ".".join(filter(None, ("murmura.protocols.pipeline", folder, path.stem))): path
         for folder in _FOLDERS
         for path in sorted((_CORES / folder).glob("*.py"))
-        if path.stem not in (*_SHELL_ONLY, *_FROM_DISK)
+        if path.stem not in (*_SHELL_ONLY, *_FROM_DISK, "matching")  # see _RATED
     },
     _EXCUSED,
 )

@@ -65,6 +65,8 @@ def hold(peer, held):
 @pytest.mark.parametrize("seed", [pytest.param(n, marks=pytest.mark.slow) for n in range(20)])
 def test_matching_and_holds_keep_every_promise(seed):
     settings = replace(SETTINGS, replicas_to_start=1 + seed % 2)
+    if seed % 3 == 0:
+        settings = replace(settings, hosts_wanted=settings.replicas_to_start)
     world = UnequalWorld(seed, settings, 8, PipelineFaults.draw(seed), reduce_s=0.5)
     world.run(safety_s=100.0, liveness_s=200.0)
 

@@ -171,3 +171,29 @@ def test_no_spare_takes_a_stage_that_a_recut_is_about_to_replace():
     swarm.cut.add(B)
     swarm.pass_time(TWO_STAGES.election_s)
     assert stages(swarm) == [0, SPARE]
+
+
+@pytest.mark.parametrize(
+    ("flops", "later_s", "expected"),
+    [
+        ((8, 1, 8), 0, [0, SPARE, 1]),
+        ((8, 1, 8), 20, [0, SPARE, 1]),
+        ((1, 8, 8), 20, [SPARE, 1, 0]),
+        ((8, 1, 8), 70, [0, 1, SPARE]),
+        ((8, 6, 16), 20, [0, 1, SPARE]),
+        ((8, 1, 1.5), 20, [0, 1, SPARE]),
+        ((8, 0, 8), 20, [0, 1, SPARE]),
+    ],
+    ids=["together", "soon", "leader", "late", "like the others", "slow spare", "chosen stage"],
+)
+def test_a_slow_machine_does_not_keep_a_stage_for_coming_first(flops, later_s, expected):
+    swarm = Swarm(3, TWO_STAGES)
+    for peer, rate in zip(swarm.ids, flops, strict=True):
+        swarm.ledgers[peer].flops = rate
+    swarm.pass_time(SETTINGS.silence_s)
+    swarm.cut.add(C)
+    swarm.contacts()
+    swarm.pass_time(later_s)
+    swarm.cut.clear()
+    swarm.pass_time(TWO_STAGES.election_s)
+    assert stages(swarm) == expected
