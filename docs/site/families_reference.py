@@ -34,8 +34,8 @@ def page() -> Iterator[str]:
         " weights. `murmura new` [forecasts it](../performance.md) for your data and machines. For"
         " QLoRA on Gemma 4 E2B, add 3 GB: the forecast overlooks that its per-layer embeddings"
         " keep 16 bits. MXFP4 and block-wise FP8 weights are widened first, so they need as much"
-        " as others; AWQ and GPTQ are refused. Mixtures need more than dense models, because each"
-        " expert has its own adapters. A member that downloads over 40 GB needs `--fetch-max-mb`."
+        " as others; AWQ and GPTQ are refused."
+        " A member that downloads over 40 GB needs `--fetch-max-mb`."
     )
     header = [
         "| Model | `model_type` | Parameters | Download | Full tuning | LoRA | QLoRA"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from murmura.node.commands.create.choices import DEFAULT_RANK
 from murmura.protocols.shown import counted
 from testkit.catalogue.plans import JOBS, MACHINES, Planned, cell
 
@@ -16,8 +15,7 @@ mixtures on GPUs. `murmura plan` [measures your machine](../performance.md).
 
 The CPU has 8 cores and 16 GB. The hosts of the T4, the RTX 3060 and the RTX 4090 have 12, 32 and \
 64 GB. The group has `--members 4 --upload 20Mbit`. A split model needs one such machine per stage, \
-on the same links. LoRA has rank 16, and QLoRA adds 4-bit base weights. Where `--lora` is \
-shown, `train` asks for it, because [copies](../pipelines.md#copies) of more would take too long."""
+on the same links. LoRA has rank 16, and QLoRA adds 4-bit base weights."""
 
 
 def page() -> Iterator[str]:
@@ -33,8 +31,6 @@ def _text(plan: Planned) -> str:
     trained = "All weights"
     if plan.model.lora:
         trained = {4: "QLoRA", 8: "8-bit LoRA"}.get(plan.model.base_bits, "LoRA")
-        if plan.model.lora.rank != DEFAULT_RANK:
-            trained += f" with `--lora {plan.model.lora.rank}`"
     if plan.run.mode == "pipeline":
         trained += f" in {plan.machines} stages"
     passes = round(plan.passes, 1)

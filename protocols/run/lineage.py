@@ -10,10 +10,13 @@ def hyperparameters(run: RunSpec) -> dict[str, str]:
     """Return the settings that decide the result, by their usual names."""
     training = run.training
     optimizer = run.optimizer
-    lora = run.model.lora
+    trained = "all weights"
+    if lora := run.model.lora:
+        experts = f" ({lora.expert_rank} for each expert)" if lora.expert_rank else ""
+        trained = f"LoRA of rank {lora.rank}{experts} and alpha {lora.alpha:g}"
     return {
         "objective": run.objective.description,
-        "trained": f"LoRA of rank {lora.rank} and alpha {lora.alpha:g}" if lora else "all weights",
+        "trained": trained,
         "steps": str(training.steps),
         "batch size": str(training.batch),
         "context length": str(run.model.context),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from dataclasses import dataclass, field, replace
 from typing import Annotated, ClassVar, Final, Literal, NamedTuple, Self, TypeAlias
@@ -274,7 +275,7 @@ class ScriptExpertsSpec(ModelSettings):
 class LoraSpec:
     """Freeze the model and train low-rank adapters (LoRA, arXiv:2106.09685)."""
 
-    ADDED: ClassVar[tuple[str, ...]] = ("token_ids", "token_deviation")
+    ADDED: ClassVar[tuple[str, ...]] = ("token_ids", "token_deviation", "expert_rank")
 
     rank: Annotated[int, Range(1, 4096)]
     """Adapter rank, which determines capacity and traffic per round."""
@@ -290,6 +291,22 @@ class LoraSpec:
     """Standard deviation of the random initial matrix in the adapters of those two layers. Their rows
     learn in proportion to it. 0: as in `peft`.
     """
+    expert_rank: Annotated[int, Range(0, 4096)] = 0
+    """Rank of each expert's adapters, in the targets that begin with `experts.`. Their output is also
+    scaled by `alpha / rank`. 0: `rank`.
+    """
+
+    @classmethod
+    def of_rank(cls, rank: int, targets: tuple[str, ...], mixture: MixtureSpec | None) -> Self:
+        """Return the adapters of a new run.
+
+        The experts that a token passes through share the rank (Schulman et al., "LoRA Without
+        Regret", 2025).
+        """
+        share = math.ceil(rank / mixture.active) if mixture else rank
+        return cls(
+            rank=rank, alpha=2.0 * rank, targets=targets, expert_rank=share if share < rank else 0
+        )
 
     @property
     def expert_targets(self) -> tuple[str, ...]:

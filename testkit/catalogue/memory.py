@@ -97,5 +97,5 @@ def _text_model(checkpoint: Checkpoint) -> HuggingFaceSpec:
         vocabulary=c.vocab_size,
         tied=not any(name.endswith(("lm_head.weight", "embed_out.weight")) for name in sizes),
         mixture=mixture,
-        lora=LoraSpec(rank=_RANK, alpha=2.0 * _RANK, targets=tuple(sorted(targets))),
+        lora=LoraSpec.of_rank(_RANK, tuple(sorted(targets)), mixture),
     )

@@ -14,7 +14,6 @@ from murmura.node.commands.create.fitting import NeedsStagesError
 from murmura.node.commands.create.founder import FounderMachine
 from murmura.node.commands.create.job_time import timed_hardware, whole_job_seconds
 from murmura.node.commands.create.planning import planned_draft
-from murmura.node.commands.create.stage_copies import SlowCopiesError
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast import cpu_speed
 from murmura.node.stored.forecast.cards import card_named
@@ -22,6 +21,7 @@ from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.memory import Memory, idle_gpu_bytes
 from murmura.protocols.notes import Note, Say
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run.model import LoraSpec
 from murmura.protocols.run.training import Goal, RehearsalSpec
 from murmura.swarm.inputs.huggingface.packing import STAGED_TYPES
 from testkit.catalogue.memory import spec_of
@@ -56,7 +56,8 @@ class Job:
         spec = spec_of(
             CATALOGUE[self.model], bits=bits, is_split=bool(choices.stages), context=context
         )
-        return replace(spec, lora=spec.lora and replace(spec.lora, rank=choices.rank))
+        lora = spec.lora and LoraSpec.of_rank(choices.rank, spec.lora.targets, spec.mixture)
+        return replace(spec, lora=lora)
 
     def with_source(self, draft: Draft, layers: tuple[int, ...], say: Say) -> Draft:
         return draft
@@ -172,9 +173,5 @@ def plan(job: Job, machine: FounderMachine, **options: Any) -> Planned:
 
 @functools.cache
 def cell(job: str, machine: str) -> Planned:
-    """Return the default plan for keys of `JOBS` and `MACHINES`, or else the advised one."""
-    options = _GROUP_OPTIONS if machine == GROUP else {}
-    try:
-        return plan(JOBS[job], MACHINES[machine], **options)
-    except SlowCopiesError as error:
-        return plan(JOBS[job], MACHINES[machine], **options, rank=error.rank)
+    """Return the default plan for keys of `JOBS` and `MACHINES`."""
+    return plan(JOBS[job], MACHINES[machine], **(_GROUP_OPTIONS if machine == GROUP else {}))

@@ -64,6 +64,9 @@ def model_table(model: HuggingFaceSpec, *, has_weights: bool) -> Commented:
         table["lora"] = Commented(
             {
                 "rank": lora.rank,
+                "expert_rank": Commented(
+                    lora.expert_rank or None, "a token's experts share the rank"
+                ),
                 "alpha": lora.alpha,
                 "targets": lora.targets,
                 "token_ids": Commented(

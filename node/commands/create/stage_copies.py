@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from murmura.node.commands.create.choices import DEFAULT_RANK, Choices
@@ -14,8 +14,10 @@ from murmura.node.stored.forecast.plan import estimate
 from murmura.protocols.notes import Note, Say, Topic
 from murmura.protocols.pipeline.copies.rounds import AUDIT_MICROBATCHES, AUDIT_ROUNDS
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.run import RunSpec
+from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run.model import LoraSpec
 from murmura.protocols.shown import duration
+from murmura.swarm.inputs.models.footprint import trained_parameters, whole
 from murmura.swarm.pipeline.planning.defaults import WITHOUT_COPIES
 from murmura.swarm.pipeline.planning.forecast import forecast
 from murmura.swarm.pipeline.planning.timing import copy_round_s
@@ -57,15 +59,26 @@ def with_copies(draft: Draft, choices: Choices, found: Findings, say: Say) -> Dr
     elif choices.no_copies:
         say(Topic.MEMBERS.summary("Copies: none, so losing a stage's only host loses the model"))
     else:
-        lora = run.model.lora
-        rank = lora.rank >> math.ceil(math.log2(excess)) if lora else DEFAULT_RANK
         raise SlowCopiesError(
             f"with {hardware.link}, copying the stages between members takes {duration(round_s)},"
             f" and training only {duration(run_s)}",
-            rank if found.has_weights else 0,
+            _smaller_rank(run.model.require(HuggingFaceSpec), excess) if found.has_weights else 0,
             machines,
         )
     return draft.with_keys(run.mode, WITHOUT_COPIES)
+
+
+def _smaller_rank(model: HuggingFaceSpec, factor: float) -> int:
+    """Return a rank whose adapters are smaller by this factor, or 0."""
+    if (lora := model.lora) is None:
+        return DEFAULT_RANK
+    most = trained_parameters(model, whole(model)) / factor
+    rank = lora.rank
+    while rank := rank // 2:  # the experts' adapters stop shrinking at rank 1
+        smaller = replace(model, lora=LoraSpec.of_rank(rank, lora.targets, model.mixture))
+        if trained_parameters(smaller, whole(smaller)) <= most:
+            break
+    return rank
 
 
 def _copies_advice(run: RunSpec, round_s: float, *, has_weights: bool) -> Iterator[Note]:

@@ -60,6 +60,8 @@ _KEYS: Final = {"r": "rank", "lora_alpha": "alpha", "target_modules": "targets"}
 """`peft`'s names for the run's settings."""
 _SELECTING: Final = ("exclude_modules", "layers_pattern", "layers_to_transform")
 """Further settings that choose the adapted layers."""
+_PATTERNS: Final = ("rank_pattern", "alpha_pattern")
+"""Settings for single layers. Only those of `_expert_patterns` are supported."""
 _WITHOUT_EFFECT: Final = frozenset(
     (
         "auto_mapping",
@@ -296,24 +298,27 @@ def read_adapter_config(folder: Path) -> AdapterConfig:
     base = str(config.get("base_model_name_or_path") or "")
     is_stabilized = config.pop("use_rslora", False)
     selection = {key: config.pop(key, None) for key in _SELECTING}
+    patterns = {key: config.pop(key, None) or {} for key in _PATTERNS}
     keys = _stored_keys(folder)
     setting = _other_kind(config)
     if not _are_in_layers(keys, selection["layers_to_transform"]):
         setting = "layers_to_transform"
     if setting:
-        raise DataError(
-            f"the adapters in {folder} are of another kind than plain LoRA ({setting[:64]!a} in"
-            f" {ADAPTER_CONFIG}): merge them with peft"
-        )
+        raise _not_plain(folder, setting)
     is_narrowed = any(value not in (None, []) for value in selection.values())
     if not (targets := [] if is_narrowed else _listed_targets(config.get("target_modules"), keys)):
         place = resolve_base(folder, base, revision)
         targets = targets_for(_modules(stored_names(keys, place)), place)
     settings = {ours: config.get(theirs) for theirs, ours in _KEYS.items()}
+    if isinstance(ranks := patterns["rank_pattern"], dict) and ranks and not is_stabilized:
+        settings["expert_rank"] = next(iter(ranks.values()))
     try:
         lora = decode(LoraSpec, settings | {"targets": targets})
     except SchemaError as error:
         raise DataError(f"the adapters in {folder} cannot be read: {error}") from error
+    for key, supported in _expert_patterns(lora).items():
+        if patterns[key] != supported:
+            raise _not_plain(folder, key)
     if is_stabilized:  # rsLoRA (arXiv:2312.03732) divides alpha by the root of the rank
         lora = replace(lora, alpha=lora.alpha * math.sqrt(lora.rank))
     return AdapterConfig(lora, base, revision)
@@ -396,6 +401,13 @@ def _in_our_terms(config: dict[str, Any]) -> dict[str, Any]:
     return config
 
 
+def _not_plain(folder: Path, setting: str) -> DataError:
+    return DataError(
+        f"the adapters in {folder} are of another kind than plain LoRA ({setting[:64]!a} in"
+        f" {ADAPTER_CONFIG}): merge them with peft"
+    )
+
+
 def _other_kind(config: Mapping[str, Any]) -> str:
     """Return a setting with which the same matrices would mean something else, or ""."""
     if config.get("peft_type") != "LORA":
@@ -443,4 +455,16 @@ def _config(lora: LoraSpec) -> LoraConfig:
         target_modules=[name for name in lora.targets if name not in lora.expert_targets],
         target_parameters=list(lora.expert_targets) or None,
         task_type="CAUSAL_LM",
+        **_expert_patterns(lora),
     )
+
+
+def _expert_patterns(lora: LoraSpec) -> dict[str, Any]:
+    """Return `peft`'s settings for `expert_rank`.
+
+    The first match counts, so in a saved config these keys must sort before `.*\\.gate_up_proj`,
+    which `peft` adds for a mixture that also has dense layers.
+    """
+    keys = [rf".*\.{re.escape(name)}" for name in lora.expert_targets if lora.expert_rank]
+    values = (lora.expert_rank, lora.alpha * lora.expert_rank / lora.rank)
+    return {name: dict.fromkeys(keys, value) for name, value in zip(_PATTERNS, values, strict=True)}

@@ -71,7 +71,7 @@ def describe(
 def _adapters_for(config: PreTrainedConfig, rank: int) -> LoraSpec:
     with torch.device("meta"):
         network = bare(config)
-        lora = LoraSpec(rank=rank, alpha=2.0 * rank, targets=linear_layers(network))
+        lora = LoraSpec.of_rank(rank, linear_layers(network), mixture_of(network))
         add_adapters(network, lora)  # reject an unsupported model early
     return lora
 

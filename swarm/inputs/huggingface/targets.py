@@ -53,7 +53,8 @@ def add_stage_adapters(network: nn.Module, lora: LoraSpec, cut: Cut) -> None:
     """Add adapters to one stage of a pipeline. Raises DataError."""
     try:
         with warnings.catch_warnings():
-            warnings.filterwarnings("ignore", "target_parameters=")  # a stage may have no experts
+            # A stage may have no experts.
+            warnings.filterwarnings("ignore", "target_parameters=|.*_pattern keys did not match")
             add_adapters(network, lora)
     except DataError as error:
         raise DataError(

@@ -81,11 +81,12 @@ def layer_adapter_parameters(model: Transformer, cut: Cut) -> int:
     features = model.layer_parameters // model.width
     routed = _expert_features(model)
     per_rank = min(7 * model.width + features - routed, 4 * model.width * len(model.lora.targets))
+    per_layer = model.lora.rank * per_rank
     if model.lora.expert_targets:  # each expert has two; older runs do not state their number
-        per_rank += (
+        per_layer += (model.lora.expert_rank or model.lora.rank) * (
             routed + 2 * model.width * model.mixture.experts if model.mixture else 3 * features
         )
-    return model.lora.rank * per_rank * len(cut.layers)
+    return per_layer * len(cut.layers)
 
 
 def frozen_bytes(model: Transformer, cut: Cut) -> int:

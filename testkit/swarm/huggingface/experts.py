@@ -8,6 +8,7 @@ from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.inputs.huggingface import frozen
 from murmura.swarm.inputs.huggingface.adapters import add_adapters, linear_layers
 from murmura.swarm.inputs.huggingface.causal_lm import bare
+from murmura.swarm.inputs.huggingface.mixture import mixture_of
 from testkit.swarm.huggingface.folders import transformers
 from testkit.swarm.huggingface.matrix import TEXT
 
@@ -39,7 +40,7 @@ def mixture(kind="qwen3_moe", *, bits=32, rank=0):
                 setattr(network.get_submodule(owner), attribute, stored)
     if rank:
         targets = tuple(name for name in linear_layers(network) if "_proj" in name)
-        add_adapters(network, LoraSpec(rank=rank, alpha=2.0 * rank, targets=targets))
+        add_adapters(network, LoraSpec.of_rank(rank, targets, mixture_of(network)))
         for adapter in trained(network):
             torch.nn.init.normal_(adapter, std=0.1)
     return network

@@ -21,6 +21,7 @@ from murmura.node.stored.forecast.plan import plan_for
 from murmura.node.stored.forecast.requirements import Storage
 from murmura.protocols.notes import Level, Topic
 from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.swarm.inputs.models.footprint import trained_parameters, whole
 from testkit.catalogue.plans import GROUP, JOBS, MACHINES, cell, machine_with, plan
 
 CELLS = pytest.mark.parametrize(("job", "machine"), list(itertools.product(JOBS, MACHINES)))
@@ -233,6 +234,12 @@ def test_the_forecast_for_a_model_on_the_hub_says_that_it_omits_the_download():
     for model, downloads in ((planned.model, False), (on_hub, True)):
         notes = duration_advice(replace(planned.run, model=model), Choices(), found)
         assert any("download" in note for note in notes) == downloads
+
+
+def test_a_large_mixture_has_small_adapters_and_fits_one_card():
+    planned = plan(MIXTURE, MACHINES["4090"])
+    assert (planned.machines, planned.model.lora.rank) == (1, 16)
+    assert trained_parameters(planned.model, whole(planned.model)) <= 100e6
 
 
 def test_a_mixture_is_forecast_by_the_weights_that_it_reads():

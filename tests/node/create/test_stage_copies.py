@@ -27,7 +27,9 @@ def test_slow_copies_of_all_weights_are_kept_and_the_work_at_risk_is_stated():
     assert any("so a loss can cost" in note for note in planned.notes)
 
 
-@pytest.mark.parametrize(("job", "options"), [(FAQ, {"all_weights": True}), (MIXTURE, {})])
+@pytest.mark.parametrize(
+    ("job", "options"), [(FAQ, {"all_weights": True}), (MIXTURE, {"rank": 128})]
+)
 def test_copies_that_cannot_finish_are_refused_and_each_choice_works(job, options):
     with pytest.raises(
         SlowCopiesError, match=r"--lora.*--members 4.*--upload.*--no-copies"
@@ -37,3 +39,9 @@ def test_copies_that_cannot_finish_are_refused_and_each_choice_works(job, option
     assert is_protected(split(job, **options, upload=1e9 / 8))
     assert not is_protected(split(job, **options, no_copies=True))
     assert split(job, **options, members=4).machines == 4
+
+
+def test_no_rank_is_advised_if_even_the_least_adapters_of_experts_are_too_large():
+    with pytest.raises(SlowCopiesError) as caught:
+        split(MIXTURE, upload=1e6 / 8, passes=0.02)
+    assert "--lora" not in str(caught.value)

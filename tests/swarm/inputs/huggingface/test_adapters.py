@@ -153,6 +153,9 @@ def test_only_matrices_of_a_model_with_weights_have_adapters(tmp_path: Path) -> 
         ({"alora_invocation_tokens": [5]}, "another kind"),
         ({"layers_to_transform": 0}, "another kind"),
         ({"invented_next_year": True}, "another kind"),
+        ({"rank_pattern": {"q_proj": 2}}, "another kind.*rank_pattern"),
+        ({"rank_pattern": [2]}, "another kind.*rank_pattern"),
+        ({"alpha_pattern": {"q_proj": 2}}, "another kind.*alpha_pattern"),
         ({"r": "many"}, "cannot be read"),
     ],
 )

@@ -14,6 +14,7 @@ from murmura.swarm.inputs.model_files.folder import files_in
 from murmura.swarm.results.export.writing import describe, save_model
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.export.models import TOKENS, load, perturbed
+from testkit.swarm.huggingface.current import write_current
 from testkit.swarm.huggingface.families import write_family
 from testkit.swarm.huggingface.folders import transformers
 
@@ -51,6 +52,29 @@ def test_adapters_and_their_merge_are_the_trained_model(tmp_path, data, family, 
         open_folder(tmp_path / "adapters").module.network,
     ):
         torch.testing.assert_close(model(TOKENS).logits, expected, atol=1e-5, rtol=1e-5)
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize(
+    ("kind", "stages"), [("glm4_moe", 0), ("glm4_moe", 4), ("qwen3_moe", 2), ("gpt_oss", 0)]
+)
+def test_experts_share_the_rank_in_training_in_peft_and_in_the_next_run(
+    tmp_path, data, kind, stages
+):
+    from peft import PeftModel
+
+    base, tuned = write_current(kind, tmp_path / "base"), tmp_path / "tuned"
+    run = new(data, base, rank=4, stages=stages)
+    parameters, expected = perturbed(run, stages or 1)
+    save_model(tuned, run, parameters, describe(run, 1))
+    adapted = PeftModel.from_pretrained(load(base), tuned)
+    layers = [(name, layer) for name, layer in adapted.named_modules() if hasattr(layer, "lora_A")]
+    found = {(".experts" in n, each.r["default"], each.scaling["default"]) for n, each in layers}
+    assert found == {(True, 2, 2.0), (False, 4, 2.0)}
+    further = new(data, tuned, state_dir=str(tmp_path / "state")).model
+    assert further.lora.expert_rank == run.model.lora.expert_rank == 2
+    for logits in (adapted(TOKENS).logits, build_stage(further, 1, 0, 0)(TOKENS)):
+        torch.testing.assert_close(logits, expected, atol=1e-4, rtol=1e-4)
 
 
 @pytest.mark.filterwarnings("ignore:.*fan_in_fan_out")
