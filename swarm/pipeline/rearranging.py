@@ -167,11 +167,11 @@ class Rearranging:
                     await trio.sleep(_RETRY_S)
 
     async def _measure_link(self) -> None:
-        """It matters only once the run has more members than stages."""
+        """Files are paced by it, and a joining peer downloads them before it is a member."""
         while True:
             await trio.sleep(_LOOK_S)
             view = self._peer.ledger.view
-            if self._peer.ledger.member is None or len(view) <= self._peer.settings.stages:
+            if self._peer.ledger.member is None:
                 continue
             if others := [m.peer for m in view.hosts if m.peer != self._peer.me]:
                 rest_s = _RETRY_S

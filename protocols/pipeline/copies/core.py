@@ -8,7 +8,8 @@ Rules:
   - A round is sent in exact form if that is cheap, and otherwise in compact form. The last step is
     exact, and so is a handover that has the time.
   - Rounds that an audit needs, or that have passed one, are kept beside the newest.
-  - Uploads are paced while the run can train. At its end, hosts download before spares do.
+  - Uploads are paced while the run can train, and spares take turns, so that their number does not
+    slow the hosts' rounds. At its end, hosts download before spares do.
 
 Invariant: a member never deletes its newest complete round of the run's history. Stages of
 different steps do not form a model, so keeping only the newest copy of each stage could leave
@@ -43,7 +44,7 @@ from murmura.protocols.pipeline.copies.events import (
     Observed,
     Situation,
 )
-from murmura.protocols.pipeline.copies.holdings import Holdings
+from murmura.protocols.pipeline.copies.holdings import Holdings, newest_complete
 from murmura.protocols.pipeline.copies.messages import (
     COPIES_MAX,
     SECONDS_MAX,
@@ -317,7 +318,7 @@ class Copies:
         """Start at most one download per stage and per source."""
         if self._hands_over_exactly is not None and not self._is_finished:
             return
-        if self._yields_to_hosts(now_s):
+        if self.yields_to_hosts(now_s, self._me) or self._awaits_turn:
             return
         holdings = self.holdings
         for choices in self._wanted():
@@ -336,6 +337,23 @@ class Copies:
                 download = min(offers, key=lambda o: (o.copy.form == "exact", o.peer not in hosts))
                 self._downloads[download.peer] = download.copy
                 yield download
+
+    @property
+    def _awaits_turn(self) -> bool:
+        """Whether another spare downloads the newest round before this one. Each round has its own order."""
+        holdings = self.holdings
+        newest = holdings.available
+        if newest is None or not (self.is_paced and self._is_spare(self._me)):
+            return False
+        spares = sorted(filter(self._is_spare, holdings.inventories))
+        random.Random(newest.step).shuffle(spares)
+        earlier = (holdings.inventories[peer] for peer in spares[: spares.index(self._me)])
+        stages = self._settings.stages
+        return any(newest_complete(found.copies, stages) != newest for found in earlier)
+
+    def _is_spare(self, peer: PeerID) -> bool:
+        member = self._situation.record.view.find(peer)
+        return member is not None and member.is_spare
 
     def _wanted(self) -> Iterator[list[Copy]]:
         """Yield groups of copies of which this member needs one each, the most urgent first."""
@@ -373,12 +391,11 @@ class Copies:
     def _is_finished(self) -> bool:
         return self._situation.record.step >= self._settings.steps
 
-    def _yields_to_hosts(self, now_s: float) -> bool:
-        """Tell whether this is a spare whose downloads would delay the hosts' final copies."""
-        view = self._situation.record.view
-        member = view.find(self._me)
-        if not (self._is_finished and member and member.is_spare):
+    def yields_to_hosts(self, now_s: float, reader: PeerID) -> bool:
+        """Tell whether a member is a spare whose downloads would delay the hosts' final copies."""
+        if not (self._is_finished and self._is_spare(reader)):
             return False
+        view = self._situation.record.view
         hosts = (self.holdings.inventories.get(host.peer, Inventory()) for host in view.hosts)
         stages = range(self._settings.stages)
         kinds = self.holdings.current, self.holdings.best

@@ -322,6 +322,8 @@ class Copying:
         stored = self.held.get(message.copy)
         if self.core is None or stored is None or reader not in self._peer.ledger.view:
             raise Refusal("not-here", "this node has no such copy for that peer")
+        if self.core.yields_to_hosts(trio.current_time(), reader):
+            raise Refusal("busy", "the hosts get the final model first")
         if isinstance(message, CertificateWanted):
             return self.uploads.certificate(reader, stored)
         try:

@@ -106,6 +106,23 @@ def test_a_spare_downloads_the_final_copies_after_the_hosts(lacked):
     effects += core.handle(Received(0.0, OTHER, Inventory(copies=tuple(copies))))
     effects += core.handle(Received(0.0, LEADER, Inventory(copies=leaders, busy=True)))
     assert bool(only(Download, effects)) == (lacked is None)
+    assert not core.yields_to_hosts(0.0, OTHER)
+
+
+def test_spares_download_a_round_one_after_another():
+    members = tuple(m if m.peer == LEADER else replace(m, stage=SPARE) for m in RECORD.members)
+    record = replace(RECORD, members=members)
+    situation = replace(SITUATION, record=record, built=None, synced=False, state=None)
+    complete = Inventory(copies=(copy_of(0),), built=0, synced=True)
+
+    def begins(me, other, others_inventory):
+        core = Copies(me, replace(SETTINGS, stages=1), situation, (), random.Random(0))
+        core.handle(Received(0.0, other, others_inventory))
+        return bool(only(Download, core.handle(Received(0.0, LEADER, complete))))
+
+    pairs = (ME, OTHER), (OTHER, ME)
+    assert sorted(begins(*pair, Inventory()) for pair in pairs) == [False, True]
+    assert all(begins(*pair, complete) for pair in pairs)
 
 
 def test_a_failed_download_is_repeated_from_another_holder():
