@@ -233,6 +233,8 @@ class Group:
             flags += " --device cpu,cpu"
         if self.delivers and node is not self.founder:
             flags += " --deliver"
+        if self.setup == "team" or self.is_revised:
+            return f"{flags} --follow"
         if self.setup == "job":
             return f"{flags} --export {self.job_export(node)} --exit-when-done"
-        return f"{flags} --follow" if self.setup == "team" else flags
+        return flags
