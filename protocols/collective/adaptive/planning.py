@@ -178,12 +178,14 @@ class AdaptivePlanning:
             case Received(_, peer, Joining(lineage_hash)):
                 self.roster.note_joining(peer, lineage_hash)
             case Received(_, peer, Leaving()):
-                return announcements.member_left(state, peer, self.roster.waits_only_for)
+                effects = announcements.member_left(state, peer, self.roster.waits_only_for)
+                self.roster.note_leaving(peer)
+                return effects
         return ()
 
     def _called(self, peer: PeerID, call: RoundBegins) -> Sequence[CollectiveEffect]:
         fragment = self.assignment.fragment
-        self.roster.heard[peer] = call  # it may be for a state that we are about to have
+        self.roster.note_call(peer, call)
         if self.assignment.is_over or call.line in fragment.hashes[1:]:
             return announcements.called(self._state, peer, call)
         is_averaging = fragment.round != "none" and not self.assignment.is_outside
@@ -291,10 +293,14 @@ class AdaptivePlanning:
         self._stay_before_end()
         if self._state.is_at_end:
             return
-        lineage_hash = self.assignment.fragment.lineage_hash
+        fragment = self.assignment.fragment
         for index, version in self._state.progress.rounds.items():
             for peer in self.roster.members()[:1]:
-                self.roster.heard[peer] = RoundBegins(index, version, lineage_hash)
+                self.roster.heard[peer] = RoundBegins(index, version, fragment.lineage_hash)
+            has_missed = fragment.round == "none" and version <= fragment.round_version
+            if has_missed and self.assignment.is_outside and not self.roster.standby_until:
+                # With its mean, we can enter the next round. No call would come in time for that.
+                self._state.progress.doubt(self._state.now_s)
 
     def _stay_before_end(self) -> None:
         """Only the final average ends the run."""

@@ -8,12 +8,16 @@ import pytest
 from murmura.protocols.collective.adaptive.admission import Offer
 from murmura.protocols.collective.adaptive.local_work import LocalWork
 from murmura.protocols.collective.adaptive.planning import adaptive_collective
+from murmura.protocols.collective.events import StatusFailed
 from murmura.protocols.collective.forecast import Group, trainers_needed
+from murmura.protocols.collective.messages import Joining, Leaving
 from murmura.protocols.collective.plan import WorkReport, member_name
 from murmura.protocols.collective.planner import first_plan, is_open_ended, next_plan
 from murmura.protocols.collective.recipe import RECIPES, Budget, Cost
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.state import PeerOptions
+from murmura.protocols.collective.stopping import GONE_S
+from murmura.protocols.core import ContactsFound, Received
 from testkit.fakes.signer import SeededSigner
 
 OWNER, *FRIENDS = (SeededSigner(seed).peer_id for seed in range(13))
@@ -29,6 +33,10 @@ def lone_plan(step, **options):
 
 
 def admission_at(step, own=OWNER):
+    return core_at(step, own).planning.admission
+
+
+def core_at(step, own=OWNER):
     """Return that of a lone owner who needs a second for a sample, in a round that is open."""
     spec = CollectiveSpec(recipe="fine-tuning", spares=True)
     core = adaptive_collective(own, spec, BUDGET, PeerOptions(rng=random.Random(0), founds=True))
@@ -39,7 +47,7 @@ def admission_at(step, own=OWNER):
     assignment.follow_plan()
     assignment.work.timed_step(8, 8.0, 0.0)
     core.planning.admission.averaged(is_open=True)
-    return core.planning.admission
+    return core
 
 
 @pytest.mark.parametrize(
@@ -85,6 +93,35 @@ def test_a_member_that_has_just_entered_admits_no_new_one():
     assert admission.answer(0.0, FRIENDS[1], EQUAL).verdict == "wait"
 
 
+@pytest.mark.parametrize("has_share", [False, True])
+def test_no_round_waits_for_a_peer_that_has_left_while_the_dht_lists_it(has_share):
+    core = core_at(300)
+    assignment, roster = core.planning.assignment, core.planning.roster
+    friend = FRIENDS[0]
+    if has_share:
+        (share,) = assignment.plan.shares
+        shares = share, replace(share, name=member_name(friend))
+        assignment.fragment.plan = replace(assignment.plan, shares=shares)
+    joining = Joining(assignment.fragment.lineage_hash)
+    core.handle(ContactsFound(0.0, (friend,)))
+    core.handle(Received(1.0, friend, joining))
+    assert roster.expected() == {friend}
+    core.handle(Received(2.0, friend, Leaving()))
+    core.handle(ContactsFound(3.0 + GONE_S, (friend,)))
+    assert not roster.expected()
+    core.handle(Received(4.0 + GONE_S, friend, joining))
+    assert roster.expected() == {friend}
+
+
+def test_no_round_waits_for_a_joining_peer_that_has_stopped_answering():
+    core = core_at(300)
+    friend = FRIENDS[0]
+    core.handle(Received(1.0, friend, Joining(core.planning.assignment.fragment.lineage_hash)))
+    assert core.planning.roster.expected() == {friend}
+    core.handle(StatusFailed(2.0, friend))
+    assert not core.planning.roster.expected()
+
+
 def test_of_many_at_once_only_those_that_help_download():
     admission = admission_at(300)
     verdicts = [admission.answer(0.0, friend, EQUAL).verdict for friend in FRIENDS]
@@ -108,6 +145,49 @@ def test_a_download_begins_only_in_a_round_that_outlasts_it():
     assert is_open_ended(BUDGET, plan)
     assert plan.round_s >= 2 * EQUAL.download_s
     assert lone_plan(990, open_s=1e6).version < BUDGET.steps
+
+
+def opened_for(*friends):
+    """Return a core whose round was planned for the first of these downloads."""
+    core = core_at(300)
+    admission, assignment = core.planning.admission, core.planning.assignment
+    offer = replace(EQUAL, download_s=20.0, exchange_s=8.0)
+    admission.answer(0.0, friends[0], offer)
+    assignment.fragment.plan = lone_plan(300, open_s=admission.open_s)
+    assignment.follow_plan()
+    assert all(admission.answer(0.0, friend, offer).verdict == "join" for friend in friends)
+    return core
+
+
+@pytest.mark.parametrize(("count", "ends_s"), [(1, 40.0), (3, 120.0)])
+def test_an_open_round_lasts_for_the_downloads_that_are_admitted_during_it(count, ends_s):
+    core = opened_for(*FRIENDS[:count])
+    assert core.planning.assignment.plan.round_s >= ends_s
+    for core.state.now_s in (ends_s - 1, ends_s + 1):
+        for friend in FRIENDS[:count]:
+            core.planning.roster.note_joining(friend, b"another state")
+        assert core.planning.admission.ends_round == (core.state.now_s > ends_s)
+
+
+@pytest.mark.parametrize(
+    ("ready", "now_s", "waits"), [(1, 30, True), (2, 30, False), (1, 55, False)]
+)
+def test_the_first_peer_with_the_state_waits_a_while_for_the_others(ready, now_s, waits):
+    core = opened_for(*FRIENDS[:2])
+    core.state.now_s = now_s
+    for friend in FRIENDS[:ready]:
+        core.planning.roster.note_joining(friend, core.planning.assignment.fragment.lineage_hash)
+    assert core.planning.admission.awaits_downloads == waits
+
+
+@pytest.mark.parametrize("has_missed", [False, True])
+def test_a_peer_that_came_too_late_for_a_round_asks_again_for_its_mean(has_missed):
+    core = core_at(300, own=FRIENDS[0])
+    version = core.planning.assignment.plan.version
+    core.planning.assignment.fragment.round_version = version * has_missed
+    core.state.progress.rounds[0] = version
+    core.planning.follow_poll()
+    assert core.state.progress.settled != has_missed
 
 
 def test_a_round_that_ends_early_returns_its_samples_without_a_gap():
