@@ -340,16 +340,21 @@ class Copies:
 
     @property
     def _awaits_turn(self) -> bool:
-        """Whether another spare downloads the newest round before this one. Each round has its own order."""
+        """Whether another spare is downloading, or comes first. Each round has its own order."""
         holdings = self.holdings
         newest = holdings.available
         if newest is None or not (self.is_paced and self._is_spare(self._me)):
             return False
-        spares = sorted(filter(self._is_spare, holdings.inventories))
+        members = set(self._situation.record.view) - self._situation.silent
+        spares = sorted(filter(self._is_spare, members))
         random.Random(newest.step).shuffle(spares)
-        earlier = (holdings.inventories[peer] for peer in spares[: spares.index(self._me)])
+        # One that has just joined may be downloading before its first inventory arrives.
+        found = [holdings.inventories.get(peer, Inventory(busy=True)) for peer in spares]
+        own = found.pop(place := spares.index(self._me))
         stages = self._settings.stages
-        return any(newest_complete(found.copies, stages) != newest for found in earlier)
+        if any(newest_complete(earlier.copies, stages) != newest for earlier in found[:place]):
+            return True
+        return not own.busy and any(other.busy for other in found)
 
     def _is_spare(self, peer: PeerID) -> bool:
         member = self._situation.record.view.find(peer)

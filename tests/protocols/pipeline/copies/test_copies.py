@@ -123,6 +123,7 @@ def test_spares_download_a_round_one_after_another():
     pairs = (ME, OTHER), (OTHER, ME)
     assert sorted(begins(*pair, Inventory()) for pair in pairs) == [False, True]
     assert all(begins(*pair, complete) for pair in pairs)
+    assert not any(begins(*pair, replace(complete, busy=True)) for pair in pairs)
 
 
 def test_a_failed_download_is_repeated_from_another_holder():
