@@ -163,6 +163,9 @@ class MoeMode:
         is_new_phase = self._run.amendment is not None and not self._run.continues
         if not (founds or is_new_phase) and self._peer is None:
             await self._sparing.wait_until_needed(resources.caller)
+        if self._sparing.only_collects:
+            options = dataclasses.replace(self._context.options, train=False)
+            self._context = dataclasses.replace(self._context, options=options)
         self._context.checkpoints.retain((FINAL_PART, *checkpoint_parts(self._run)))
         await self._store_inventory(None)
         self._resources = resources
@@ -200,7 +203,8 @@ class MoeMode:
         async with trio.open_nursery() as nursery:
             try:
                 nursery.start_soon(self._presence.run)
-                self._presence.announce(bytes(msgpack.packb({"room": self._capacity})))
+                if not self._sparing.only_collects:  # the members would send it their backups
+                    self._presence.announce(bytes(msgpack.packb({"room": self._capacity})))
                 await nursery.start(placing.run)
                 await nursery.start(peer.run)
                 nursery.start_soon(outcome.run)
@@ -532,7 +536,7 @@ class MoeMode:
                 not self._context.options.train or self._returning_s > 0 or self._nodes_missing > 0
             ),
             warnings=(*trunk.warnings, *of_experts),
-            only_follows=self._sparing.only_collects and not trunk.samples_trained,
+            only_follows=self._sparing.only_collects,
         )
         if self._outcome is None:
             return progress

@@ -64,7 +64,7 @@ class Sparing:
         self.reported: Pace | None = None
         """The members' pace, while this node is a spare."""
         self.only_collects = False
-        """It has been a spare until the end, so moving experts to it would only delay its result."""
+        """It has been a spare until the end, and downloads nothing but the final model."""
 
     def wire(self) -> dict[str, Endpoint]:
         return PACE.serve(self._answer) | link_test_wire()

@@ -75,6 +75,8 @@ def test_a_friend_who_would_not_help_is_a_spare_and_still_gets_the_model(kind, a
         ratio, friend = await with_friend(world, kind, at=at, slower=slower, scale=4 * SCALE)
         assert ratio < 1.05
         assert any("this node is a spare" in line for line in friend.log)
+        size = Path("a-files/first-base/model.safetensors").stat().st_size
+        assert world.internet.access["b"].received_bytes / (4 * SCALE * size) < 1.5
 
     play(scenario)
 
