@@ -135,13 +135,18 @@ class Rearranging:
             self._download[1].cancel()
 
     def _pace_files(self, record: Record, own: Performance, step_s: float) -> None:
-        """Members' downloads from a host get part of its idle link, for as long as steps continue."""
+        """Downloads from a host get part of its idle link, for as long as steps continue.
+
+        Unless they prepare a recut, other hosts download only for audits, which the run's end awaits.
+        """
         if own.timing is None or own.stage is None or not self._upload_bytes_s:
             return
         share = max(LINK_SHARE, _IDLE_SHARE * (1 - own.timing.link_share))
         seconds = _PACED_STEPS * max(step_s, _LOOK_S * len(record.members))
         is_needed = record.step < self._run.training.steps and not self._peer.ledger.held
-        self._context.rates.pace_files(share * self._upload_bytes_s, seconds * is_needed)
+        prepares_recut = self._outlook.recut is not None and recuts_itself(self._run)
+        exempt = () if prepares_recut else {member.peer for member in record.view.hosts}
+        self._context.rates.pace_files(share * self._upload_bytes_s, seconds * is_needed, exempt)
 
     @property
     def _planned_spans(self) -> list[tuple[int, int]]:

@@ -98,15 +98,17 @@ def test_a_faster_spare_replaces_a_host_without_losing_a_step():
     play(scenario)
 
 
-def test_a_host_paces_its_files_only_while_the_run_trains():
+def test_a_host_paces_a_spares_files_only_while_the_run_trains():
     async def scenario(world):
         owner, host, spare = await with_spare(world, TWO_STAGES)
+        peers = {node: node.peer_id for node in (host, spare)}
 
-        def is_paced():
+        def is_paced(node=spare):
             rates = owner.participation.machine.rates
-            return any(rates.file_wait_s(1 << 20) for _ in range(2))
+            return any(rates.file_wait_s(peers[node], 1 << 20) for _ in range(2))
 
         await world.until(is_paced)
+        assert not is_paced(host)
         await spare.kill()
         await host.kill()
         await world.until(lambda: not is_paced(), 60)

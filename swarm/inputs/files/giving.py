@@ -12,6 +12,7 @@ from typing import Final, TypeAlias
 
 import trio
 
+from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import StateCall, StateReply
 from murmura.swarm.inputs.files.manifests import FILES_SERVICE, describe, manifest_of
 from murmura.swarm.runtime.calls import Answer, Incoming, Refusal
@@ -38,8 +39,8 @@ class _Given:
 class GivenFiles:
     """Handles the `files` service. Only files that were offered, or that `copies_of` names, are served."""
 
-    def __init__(self, wait_s: Callable[[int], float] = lambda byte_count: 0.0) -> None:
-        """`wait_s` returns how long a chunk of this size must wait for the link."""
+    def __init__(self, wait_s: Callable[[PeerID, int], float] = lambda peer, size: 0.0) -> None:
+        """`wait_s` returns how long a chunk of this size for a peer must wait for the link."""
         self._wait_s = wait_s
         self._files: dict[str, _Given] = {}
         self.bytes_given = 0
@@ -116,7 +117,7 @@ class GivenFiles:
         if data is None:  # or we would be blamed for corrupt data
             self._files.pop(call.part, None)
             raise Refusal("not-here", "that file has changed here")
-        if wait_s := self._wait_s(len(data)):
+        if wait_s := self._wait_s(incoming.peer, len(data)):
             raise Refusal("busy", "training needs this node's link", wait_s)
         self.bytes_given += len(data)
         return FILES.answer(reply, (as_bytes_tensor(data),))

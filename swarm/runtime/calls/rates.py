@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Collection
 from typing import Final
 
 import trio
+
+from murmura.protocols.ids import PeerID
 
 _BURST_S: Final = 0.25
 """Maximum burst. Short enough not to disturb a video call on the same link."""
@@ -67,6 +70,7 @@ class Rates:
         """When data was last received from any peer."""
         self._files_bytes_per_s = math.inf
         self._files_paced_until_s = self._files_free_s = -math.inf
+        self._files_unpaced: Collection[PeerID] = ()
 
     def limit(self, upload_bytes_per_s: float | None, download_bytes_per_s: float | None) -> None:
         """Replace both limits, also for open streams."""
@@ -77,15 +81,18 @@ class Rates:
         )
         self.upload_bytes_per_s = upload_bytes_per_s
 
-    def pace_files(self, bytes_per_s: float, seconds: float) -> None:
+    def pace_files(
+        self, bytes_per_s: float, seconds: float, exempt: Collection[PeerID] = ()
+    ) -> None:
         """Keep the uploads of files to this rate for a while, because training needs the link."""
+        self._files_unpaced = exempt
         self._files_bytes_per_s = bytes_per_s
         self._files_paced_until_s = trio.current_time() + seconds
 
-    def file_wait_s(self, byte_count: int) -> float:
+    def file_wait_s(self, peer: PeerID, byte_count: int) -> float:
         """Return how long a chunk of a file must wait. With 0, it counts as sent."""
         now_s = trio.current_time()
-        if now_s >= self._files_paced_until_s:
+        if now_s >= self._files_paced_until_s or peer in self._files_unpaced:
             return 0.0
         if now_s < self._files_free_s:
             return min(self._files_free_s, self._files_paced_until_s) - now_s
