@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 import logging
 import random
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -36,12 +37,18 @@ class FinalValidation:
         self.loss: float | None = None
 
     async def run(
-        self, peer: PipelinePeer, rng: random.Random, checkpoints: CheckpointStore
+        self,
+        peer: PipelinePeer,
+        rng: random.Random,
+        checkpoints: CheckpointStore,
+        is_deferred: Callable[[], bool],
     ) -> None:
         """Wait for the last step, then evaluate on random routes until one succeeds."""
         if not self.pending:
             return
         await self.due.wait()
+        while is_deferred():  # noqa: ASYNC110 - polls
+            await trio.sleep(_PAUSE_S)
         for attempt in itertools.count(1):
             self.loss = await _evaluate(peer, rng)
             if self.loss is not None:

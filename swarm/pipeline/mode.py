@@ -801,12 +801,22 @@ class PipelineMode:
             nursery.start_soon(peer.follow_data, peer.shell.prefetch)
             nursery.start_soon(self._samples.run, self._run, text, client)
             nursery.start_soon(self._score.run, lambda: self._score_answers(text, client))
-            await self._final.run(peer, self._context.rng, self._context.checkpoints)
+            await self._final.run(
+                peer, self._context.rng, self._context.checkpoints, self._yields_to_copies
+            )
+
+    def _yields_to_copies(self) -> bool:
+        return self._is_guest_spare and self._copies is not None and self._copies.is_finishing
+
+    @property
+    def _is_guest_spare(self) -> bool:
+        """The hosts would compute its evaluations, and the owner would wait for them."""
+        return self._peer is not None and self._peer.ledger.is_spare and not self._context.is_owners
 
     async def _score_answers(self, text: RunText, client: GenerationClient) -> Answers | None:
         """The score's time is limited, so it starts once the stages have no other work."""
-        if self._peer is not None and self._peer.ledger.is_spare and not self._context.is_owners:
-            return None  # the hosts would compute it, and delay the owner's
+        if self._is_guest_spare:
+            return None
         while self._final.pending or self._awaits_audit:  # noqa: ASYNC110 - polls
             await trio.sleep(_POLL_S)
         checkpoints = self._context.checkpoints
@@ -840,7 +850,8 @@ class PipelineMode:
         self._note_membership()
         if record.step >= self._spec.steps:
             self._final.due.set()
-            self._samples.request(last=True)
+            if not self._is_guest_spare:
+                self._samples.request(last=True)
         if record.step >= self._spec.steps and not self._complete:
             log.info(
                 "the run is complete: steps=%d, `murmura export PATH` writes it%s",

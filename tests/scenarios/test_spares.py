@@ -123,6 +123,8 @@ def test_a_spare_leaves_the_score_to_the_others():
         await world.until(lambda: all(node.progress.finished for node in nodes))
         assert owner.progress.answers is not None
         assert spare.progress.answers is None
+        assert spare.progress.held_out_loss == owner.progress.held_out_loss
+        assert section(spare)["sample"] is None
 
     play(scenario)
 
