@@ -14,7 +14,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import HuggingFaceSpec
 from murmura.swarm.inputs.data.sequences import IGNORED
 from murmura.swarm.inputs.huggingface.meta import meta_parameters
-from murmura.swarm.inputs.huggingface.quantization import BLOCK
+from murmura.swarm.inputs.model_files.formats import BLOCK
 from testkit.devices.costs import Card
 from testkit.devices.simulated import CARD
 from testkit.devices.tracer import Tracer, patched, tracing

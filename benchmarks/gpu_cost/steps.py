@@ -19,7 +19,7 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.data.sequences import PADDING
 from murmura.swarm.inputs.huggingface.frozen import FrozenWeight, freeze
 from murmura.swarm.inputs.huggingface.language_model import CachedSession
-from murmura.swarm.inputs.huggingface.quantization import BLOCK
+from murmura.swarm.inputs.model_files.formats import BLOCK
 from murmura.swarm.pipeline.stage.model import open_stage
 from murmura.swarm.pipeline.trainer.data import load_dataset
 from murmura.swarm.runtime.hosting.device import precision

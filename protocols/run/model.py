@@ -59,6 +59,7 @@ class ModelSettings(KindSettings):
     lora: LoraSpec | None = None
     merged: bool = False
     base_bits: int = 32
+    nf4_parameters: int = 0
     mixture: MixtureSpec | None = None
     adapters: AdaptersSpec | None = None
     lineage: tuple[Ancestor, ...] = ()
@@ -389,6 +390,7 @@ class HuggingFaceSpec(ModelSettings):
         "adapters",
         "lineage",
         "merged",
+        "nf4_parameters",
     )
     LOCAL: ClassVar[tuple[str, ...]] = ("folder", "adapters_file")
 
@@ -421,6 +423,8 @@ class HuggingFaceSpec(ModelSettings):
     """The model is a mixture of experts."""
     base_bits: Literal[4, 8, 16, 32] = 32
     """Maximum bits per frozen weight. 16 is lossless for a model published in 16 bits."""
+    nf4_parameters: Annotated[int, Range(0, 1 << 40)] = 0
+    """How many parameters are published in bitsandbytes NF4. They stay so, whatever `base_bits` is."""
     files: Literal[1, 2, 3] = 1
     """Which files the hash covers. Version 2 adds all tokenizer files and follows the shard index; 3 adds `chat_template.json`."""
     hub: Annotated[str, Size(0, 200)] = ""
@@ -451,6 +455,8 @@ class HuggingFaceSpec(ModelSettings):
             raise SchemaError("revision", "must be a commit of 40 hex digits")
         if self.mixture is not None and self.mixture.parameters >= self.parameters:
             raise SchemaError("mixture.parameters", "must be fewer than the model's")
+        if self.nf4_parameters > self.parameters:
+            raise SchemaError("nf4_parameters", "must be at most the model's")
         if self.hub and self.files < 2:
             raise SchemaError("files", "must be 2 or 3 for a model from the Hub")
 

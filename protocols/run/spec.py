@@ -131,6 +131,8 @@ class RunSpec(_Common):
             raise SchemaError(
                 "training.rehearsal", "needs a Hugging Face model and data from `murmura new`"
             )
+        if self.model.nf4_parameters and self.model.lora is None:
+            raise SchemaError("model.lora", "is required: NF4 weights cannot be trained")
         self._check_preferences()
         if isinstance(self.table, ChecksRun):
             self.table.check_run(self)

@@ -61,6 +61,9 @@ def model_table(model: HuggingFaceSpec, *, has_weights: bool) -> Commented:
         table["base_bits"] = Commented(
             model.base_bits, "bits per frozen weight; 8 and 4 save memory and lose some accuracy"
         )
+        table["nf4_parameters"] = Commented(
+            model.nf4_parameters or None, "published in 4 bits, and kept so"
+        )
         table["lora"] = Commented(
             {
                 "rank": lora.rank,

@@ -7,7 +7,7 @@ from typing import Final
 
 from murmura.node.modes import info_of
 from murmura.protocols.notes import Level, Note, Topic
-from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted, shown
 
 _LINES: Final = (
@@ -33,7 +33,7 @@ def describe_run(run: RunSpec, model: str = "") -> str:
     if run.model.lora is None:
         experts = ", with 16-bit experts" if run.has_lean_experts else ""
         return f"all weights of {name}{experts}, for {steps}"
-    bits = run.model.require(HuggingFaceSpec).base_bits
+    bits = 4 if run.model.nf4_parameters else run.model.base_bits
     precision = f" in {bits} bits" if bits < 16 else ""
     if run.model.adapters and model:
         return f"the adapters of {name} further{precision}, for {steps}"

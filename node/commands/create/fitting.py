@@ -65,6 +65,8 @@ def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> D
         takes_lean_experts=not obstacle,
     )
     wanted = Setup.of(choices)
+    if found.model and found.model.nf4_parameters:
+        wanted = replace(wanted, rank=wanted.rank or DEFAULT_RANK)
     is_open = choices.may_add_stages and not (choices.stages or choices.mode or choices.expect)
     if is_open and (stages := fitter.stages_needed(wanted, choices.members)):
         raise NeedsStagesError(stages)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
+from pathlib import Path
 from typing import Final, Literal
 
 import click
@@ -42,8 +44,17 @@ def say_on_stderr(line: str) -> None:
     click.echo(line, err=True)
 
 
-def model_on_disk(model: str, say: Say = say_on_stderr, meter: Meter | None = None) -> str:
-    """Return a model's local path, downloading a Hugging Face Hub model first. Raises ConfigError."""
+def model_on_disk(
+    model: str,
+    say: Say = say_on_stderr,
+    meter: Meter | None = None,
+    check: Callable[[Path], None] = lambda _: None,
+) -> str:
+    """Return a model's local path, downloading a Hugging Face Hub model first. Raises ConfigError.
+
+    Args:
+      check: see `download_model`.
+    """
     from murmura.swarm.inputs.huggingface.downloading import download_model
     from murmura.swarm.inputs.huggingface.hub import find_fetched, is_hub_name
 
@@ -53,7 +64,7 @@ def model_on_disk(model: str, say: Say = say_on_stderr, meter: Meter | None = No
         if find_fetched(model) is None:
             note = f"{model} is not a local directory; fetching it from the Hugging Face Hub"
             say(Topic.DOWNLOAD.progress(note))
-        return str(download_model(model, HubClient(say=say, meter=meter)))
+        return str(download_model(model, HubClient(say=say, meter=meter), check))
     except DataError as error:
         raise ConfigError(str(error)) from error
 

@@ -11,7 +11,7 @@ from collections.abc import Set
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from murmura.node.commands.create.choices import DEFAULT_TOKENIZER, Choices
 from murmura.node.commands.create.downloads import download_notes
@@ -39,6 +39,7 @@ from murmura.swarm.inputs.huggingface.loss import check_loss_in_pipeline, router
 from murmura.swarm.inputs.huggingface.mixture import configured_balance, mixture_of
 from murmura.swarm.inputs.huggingface.opening import describe, stage_outline
 from murmura.swarm.inputs.huggingface.packing import STAGED_TYPES, can_pack
+from murmura.swarm.inputs.huggingface.quantization import bitsandbytes
 from murmura.swarm.inputs.huggingface.stored import reading
 from murmura.swarm.inputs.huggingface.token_rows import UntrainedRows, untrained_rows
 from murmura.swarm.inputs.model_files.config import open_config
@@ -50,11 +51,16 @@ from murmura.swarm.inputs.model_files.folder import (
     list_version,
     weight_files,
 )
+from murmura.swarm.inputs.model_files.formats import Format
 from murmura.swarm.inputs.model_files.offline import import_libraries
 from murmura.swarm.inputs.models.cut import cut_for
+from murmura.swarm.inputs.models.footprint import nf4_share
 from murmura.swarm.inputs.tokenizers.loading import load_tokenizer
 from murmura.swarm.results.export.huggingface.precision import stored_dtype
 from murmura.swarm.runtime.planning.tables import Commented
+
+_NF4_SHARE_COMPLETE: Final = 0.99
+"""The rest is norms, biases and routers, which `--base-bits` does not quantize either."""
 
 
 def open_model_folder(choices: Choices, say: Say, meter: Meter | None = None) -> ModelFolder:
@@ -98,6 +104,7 @@ class ModelFolder:
         import_libraries()
         with needs_extra(), quietly():  # the library would advise how to use an encoder
             self.spec, self.has_weights = self._describe(choices)
+        _check_nf4(path, choices)
         if not choices.size:
             check_causal(path)
         if self.has_weights:
@@ -120,9 +127,10 @@ class ModelFolder:
         """Return `[model]` for other adapters, stages or precision, as fitting tries them."""
         spec, _ = self._describe(choices)
         is_narrow = choices.rank and self._stored_dtype != "float32"
-        return replace(
-            spec, context=context, base_bits=choices.base_bits or (16 if is_narrow else 32)
-        )
+        bits = choices.base_bits or (16 if is_narrow else 32)
+        if bits < 16 and nf4_share(spec) > _NF4_SHARE_COMPLETE:
+            bits = 16
+        return replace(spec, context=context, base_bits=bits)
 
     def untrained_rows(self, *, read: Set[int], written: Set[int]) -> UntrainedRows:
         """Test the tokens that the model reads and writes in training."""
@@ -196,6 +204,18 @@ class ModelFolder:
         return stored_dtype(weight_files(self.path))
 
 
+def _check_nf4(folder: Path, choices: Choices) -> None:
+    """Refuse what an NF4 checkpoint cannot do, from its config alone."""
+    if Format.of(folder).method != "nf4":
+        return
+    if choices.all_weights or choices.expert_bits == 16 or choices.has_remote_experts:
+        raise DataError(
+            f"{folder} is a bitsandbytes NF4 checkpoint, on which only adapters can be trained: for"
+            " --all-weights, --expert-bits 16 or --mode moe, use the model's 16-bit weights"
+        )
+    bitsandbytes()  # says how to install it
+
+
 def _check_template(adapters: Path, base: Path) -> None:
     """A run has only its base model's template, and another program may have used its own."""
     if load_tokenizer(base, adapters).chat_template != load_tokenizer(base).chat_template:
@@ -254,7 +274,8 @@ def _directory(choices: Choices, say: Say, meter: Meter | None) -> Path:
             experts=choices.moe,
             state_dir=choices.state_dir,
         )
-    path = Path(model_on_disk(choices.model, say, meter)).expanduser().absolute()
+    check = functools.partial(_check_nf4, choices=choices)
+    path = Path(model_on_disk(choices.model, say, meter, check)).expanduser().absolute()
     return unpack_gguf(path) if path.suffix == GGUF_SUFFIX else path
 
 

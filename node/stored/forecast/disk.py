@@ -38,8 +38,9 @@ class DiskUse:
         if outer := outer_file_bytes(run, model):  # with a copy that is sent or received
             hosted += 2 * outer + _ROUND_VECTORS * trained
             hosted += _older_bytes(run, checkpoint_bytes(run, model) + outer)
-        if model.lora and model.base_bits < 16:  # quantized weights are cached
-            hosted += footprint.frozen_bytes(model, whole)
+        if model.lora and model.base_bits < 16:  # the weights that a node quantizes are cached
+            published = int(model.nf4_parameters * footprint.NF4_BITS / 8)
+            hosted += max(0, footprint.frozen_bytes(model, whole) - published)
         state = hosted // max(1, stages) + _WEIGHT_COPIES * trained
         is_whole = not model.lora or run.model.require(HuggingFaceSpec).merged
         return cls(state, _VALUE_BYTES * model.parameters if is_whole else trained)

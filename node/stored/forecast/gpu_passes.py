@@ -42,7 +42,7 @@ def float32_slowdown(card: Card, run: RunSpec) -> float:
 
 def _frozen_bytes(card: Card, model: Transformer) -> float:
     """Return what one pass moves for each frozen weight."""
-    stored = footprint.FROZEN_BITS[model.base_bits] / 8
+    stored = footprint.layer_bits(model) / 8
     multiplied = 4 if card.products == "float32" else 2
     gathered = 2 * stored if model.mixture else 0
     widened = 0 if stored == multiplied else stored + multiplied

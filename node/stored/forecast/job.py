@@ -61,7 +61,7 @@ def _fixed_seconds(run: RunSpec, nodes: int, hardware: Hardware | None) -> float
         seconds += _LIBRARIES_S + model.parameters / parts / _PARAMETERS_PER_S
         if per_core := _QUANTIZED_PER_CORE_S.get(model.base_bits):
             rate = min(per_core * _equivalent_cores(hardware), _QUANTIZED_PER_S_MAX)
-            seconds += model.parameters / parts / rate
+            seconds += (model.parameters - model.nf4_parameters) / parts / rate
     return seconds
 
 

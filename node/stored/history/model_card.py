@@ -134,6 +134,11 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
         if revision := facts.get("base_revision"):
             base += f" at revision {_literal(revision)}"
         yield f"\nBase model: {base} (hash {_literal(facts['base_sha256'])})."
+        if facts["base_is_nf4"]:
+            yield (
+                "That is a bitsandbytes NF4 checkpoint. Adapters need this checkpoint, not the"
+                " 16-bit model that it was made from."
+            )
         if facts["base_bits"]:
             yield f"Its weights were quantized to {facts['base_bits']} bits for training."
     if facts["lineage"]:

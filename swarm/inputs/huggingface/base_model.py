@@ -15,11 +15,11 @@ from murmura.swarm.inputs.huggingface.hub import find_fetched, find_revision, is
 from murmura.swarm.inputs.model_files.folder import (
     ABOUT,
     ADAPTER_CONFIG,
+    CONFIG,
     files_in,
     is_partial,
     is_weight_file,
     read_about,
-    read_json,
 )
 from murmura.swarm.inputs.model_files.formats import Format
 from murmura.swarm.inputs.model_files.moved import new_model_places
@@ -104,10 +104,9 @@ def resolve_base(adapters: Path, named: str, revision: str) -> Path:
 
 def _check_format(base: Path) -> None:
     """QLoRA adapters from other programs often name a quantized copy of their model."""
-    config = base / "config.json"
-    settings = read_json(config) if config.is_file() else {}
     try:
-        Format.of(settings, base)
+        if (base / CONFIG).is_file():
+            Format.of(base)
     except DataError as error:
         raise DataError(
             f"{error}. For adapters, name the 16-bit model in {ADAPTER_CONFIG}"

@@ -30,12 +30,14 @@ from murmura.swarm.inputs.huggingface.weights import (
     Weights,
     checksum_of,
     fill,
+    nf4_of,
     refuse_lacking,
 )
 from murmura.swarm.inputs.model_files.composite import TYPES, composite_name, text_name
 from murmura.swarm.inputs.model_files.config import config_error, open_composite, open_config
 from murmura.swarm.inputs.model_files.extra import quietly
 from murmura.swarm.inputs.model_files.folder import is_partial, weight_files
+from murmura.swarm.inputs.model_files.formats import Format
 from murmura.swarm.inputs.model_files.limits import check_buffers, limited_modules
 from murmura.swarm.inputs.model_files.offline import offline
 from murmura.swarm.inputs.models.contract import StageModule
@@ -248,14 +250,31 @@ def open_weights(folder: Path, files: int, network: Any, *, partial: bool = Fals
     return _TextPart(found) if is_part else found
 
 
-@offline()
 def check_weights(folder: Path, paths: list[Path]) -> None:
     """Compare the headers of a model's weight files with its config. Raises DataError."""
+    weights, tensors = _text_tensors(folder, paths)
+    weights.check(tensors)
+
+
+def count_nf4(folder: Path, files: int) -> int:
+    """Count the parameters that stay in their published NF4, from the headers. Raises DataError."""
+    if Format.of(folder).method != "nf4":
+        return 0
+    if paths := weight_files(folder, files):
+        weights, tensors = _text_tensors(folder, paths)
+        if count := sum(each.numel() for name, each in tensors.items() if weights.keeps_nf4(name)):
+            return count
+    raise DataError(f"{folder} has no NF4 weights that fit its config, which announces them")
+
+
+@offline()
+def _text_tensors(folder: Path, paths: list[Path]) -> tuple[Weights, dict[str, Tensor]]:
+    """Return the files' index, and the text model's tensors on the meta device."""
     whole = open_composite(folder)
     config = whole or open_config(folder)
     network = outline(config)
-    names = [name for name in network.state_dict() if whole is None or text_name(name)]
-    Weights(paths, network, tied=config.tie_word_embeddings).check(names)
+    tensors = {n: t for n, t in network.state_dict().items() if whole is None or text_name(n)}
+    return Weights(paths, network, tied=config.tie_word_embeddings), tensors
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,6 +286,9 @@ class _TextPart:
 
     def checksum(self, name: str) -> int:
         return checksum_of(self.whole, composite_name(name))
+
+    def nf4(self, name: str) -> FrozenWeight | None:
+        return nf4_of(self.whole, composite_name(name))
 
 
 def untie(network: Any) -> None:

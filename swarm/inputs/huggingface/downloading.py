@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 
 from murmura.swarm.inputs.data.errors import DataError
@@ -15,12 +16,18 @@ from murmura.swarm.inputs.model_files.early_hashes import hashing_on_arrival
 from murmura.swarm.inputs.model_files.folder import SMALL_FILES, SPARSE_SUFFIX, weight_files
 
 
-def download_model(name: str, client: HubClient) -> Path:
-    """Like `download`, with exactly the weight files that `transformers` loads. Raises DataError."""
+def download_model(
+    name: str, client: HubClient, check: Callable[[Path], None] = lambda _: None
+) -> Path:
+    """Like `download`, with exactly the weight files that `transformers` loads. Raises DataError.
+
+    Args:
+      check: can refuse the download. It gets a directory with the config.
+    """
     try:
         model = HubModel.at(name, "", uses_token=True, client=client).pinned()
         cached = find_revision(name, model.repository.revision)
-        weights = weight_files(cached) if cached else _checked_weights(model)
+        weights = weight_files(cached) if cached else _checked_weights(model, check)
     except IncompleteModelError:
         raise
     except (HubError, OSError) as error:
@@ -31,7 +38,7 @@ def download_model(name: str, client: HubClient) -> Path:
         return download(name, patterns=(*SMALL_FILES, *names), client=client)
 
 
-def _checked_weights(model: HubModel) -> list[Path]:
+def _checked_weights(model: HubModel, check: Callable[[Path], None]) -> list[Path]:
     from murmura.swarm.inputs.huggingface.causal_lm import check_weights  # loads torch
     from murmura.swarm.inputs.huggingface.causality import check_causal
 
@@ -39,6 +46,7 @@ def _checked_weights(model: HubModel) -> list[Path]:
         folder = Path(temporary)
         try:
             weights = model.write_headers(folder)
+            check(folder)
             check_causal(folder)
             check_weights(folder, weights)
         except HubError:

@@ -14,7 +14,8 @@ import torch
 from torch import Tensor, nn
 from torch.utils._pytree import tree_map_only
 
-from murmura.swarm.inputs.huggingface.quantization import BLOCK, dequantize, quantize_matrix
+from murmura.swarm.inputs.huggingface.quantization import dequantize, quantize_matrix
+from murmura.swarm.inputs.model_files.formats import BLOCK
 from murmura.swarm.inputs.models.footprint import GPU_WIDENED_ELEMENTS
 from murmura.swarm.runtime.hosting.finite import largest
 from murmura.swarm.runtime.hosting.progress import advance

@@ -11,12 +11,18 @@ import torch
 from torch import Tensor, nn
 
 from murmura.swarm.inputs.huggingface.attention import bound_attention
-from murmura.swarm.inputs.huggingface.causal_lm import CausalLm, build_whole, outline, stored_config
+from murmura.swarm.inputs.huggingface.causal_lm import (
+    CausalLm,
+    build_whole,
+    count_nf4,
+    outline,
+    stored_config,
+)
 from murmura.swarm.inputs.huggingface.frozen import FrozenWeight, freeze, widened
 from murmura.swarm.inputs.huggingface.gpu_layers import base_layers
 from murmura.swarm.inputs.huggingface.weights import bits_of
 from murmura.swarm.inputs.model_files.folder import weight_files
-from murmura.swarm.inputs.models.footprint import FROZEN_BITS
+from murmura.swarm.inputs.models.footprint import FROZEN_BITS, NF4_BITS
 from murmura.swarm.runtime.hosting.device import (
     device_of,
     find_device,
@@ -61,7 +67,7 @@ def load_whole(
     wide_bytes = _weight_bytes(network, 32)
     stored_bytes = sum(file.stat().st_size for file in weight_files(folder, files))
     stored_bits = 16 if 0 < stored_bytes < 0.9 * wide_bytes else 32
-    device, room = _find_room(network, min(bits, stored_bits), target)
+    device, room = _find_room(network, min(bits, stored_bits), count_nf4(folder, files), target)
     is_small = wide_bytes <= min(_WIDENED_BYTES_MAX, _WIDENED_SHARE_MAX * room)
 
     def place(weight: Tensor) -> Tensor:
@@ -86,16 +92,17 @@ def prepare_inference(module: CausalLm) -> CausalLm:
     return module
 
 
-def _find_room(network: Any, bits: int, target: Target) -> tuple[str, int]:
+def _find_room(network: Any, bits: int, nf4_parameters: int, target: Target) -> tuple[str, int]:
     """Return a device that can hold the model, and its memory."""
     device = find_device(target.device)
     room = target.host_bytes if device == "cpu" else free_bytes(device)
-    need = _HEADROOM * _weight_bytes(network, bits)
+    need = _HEADROOM * _weight_bytes(network, bits, nf4_parameters)
     if need <= room:
         return device, room
     place = "this machine" if device == "cpu" else device
+    precision = "NF4" if nf4_parameters else f"{bits}-bit"
     problem = (
-        f"the model needs {_size(need)} with {bits}-bit weights, and {place} has {_size(room)}"
+        f"the model needs {_size(need)} with {precision} weights, and {place} has {_size(room)}"
     )
     if need <= target.host_bytes and target.device == "auto" and not target.is_strict:
         log.warning("using the CPU: %s", problem)
@@ -105,7 +112,7 @@ def _find_room(network: Any, bits: int, target: Target) -> tuple[str, int]:
         remedies.append(
             "`murmura export PATH --dtype bfloat16` writes a whole model at half the size"
         )
-    if (quantized := _HEADROOM * _weight_bytes(network, 4)) <= room:
+    if (quantized := _HEADROOM * _weight_bytes(network, 4, nf4_parameters)) <= room:
         remedies.append(
             f"4-bit weights would take {_size(quantized)}: use the adapters of a QLoRA run, or"
             " quantize a GGUF export with llama.cpp"
@@ -114,11 +121,10 @@ def _find_room(network: Any, bits: int, target: Target) -> tuple[str, int]:
     raise ModelTooLargeError("; ".join((problem, *remedies)))
 
 
-def _weight_bytes(network: Any, bits: int) -> float:
+def _weight_bytes(network: Any, bits: int, nf4_parameters: int = 0) -> float:
     named = network.named_parameters()
-    return float(
-        sum(p.numel() * FROZEN_BITS[bits_of(network, name, bits)] for name, p in named) / 8
-    )
+    total = sum(p.numel() * FROZEN_BITS[bits_of(network, name, bits)] for name, p in named)
+    return float(total + nf4_parameters * (NF4_BITS - FROZEN_BITS[bits])) / 8
 
 
 def _size(count: float) -> str:

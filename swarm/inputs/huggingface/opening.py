@@ -14,7 +14,7 @@ from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.huggingface.adapters import add_adapters, linear_layers
 from murmura.swarm.inputs.huggingface.attention import bound_attention
-from murmura.swarm.inputs.huggingface.causal_lm import CausalLm, outline, stored_config
+from murmura.swarm.inputs.huggingface.causal_lm import CausalLm, count_nf4, outline, stored_config
 from murmura.swarm.inputs.huggingface.cutting import cut_network
 from murmura.swarm.inputs.huggingface.hub import name_of
 from murmura.swarm.inputs.huggingface.mixture import mixture_of
@@ -22,6 +22,7 @@ from murmura.swarm.inputs.huggingface.network import bare, count_parameters
 from murmura.swarm.inputs.huggingface.stored import StoredTensors
 from murmura.swarm.inputs.model_files.config import check_spec, counts_of, open_config
 from murmura.swarm.inputs.model_files.folder import check_files, files_in, has_weights, weight_files
+from murmura.swarm.inputs.model_files.formats import Format
 from murmura.swarm.inputs.model_files.limits import check_sequence
 from murmura.swarm.inputs.models.cut import Cut
 
@@ -58,6 +59,7 @@ def describe(
         sha256=digest_of(named),
         files=files,
         parameters=count_parameters(config),
+        nf4_parameters=count_nf4(folder, files),
         context=min(_CONTEXT, int(seen)),
         layers=counts["layers"],
         width=counts["width"],
@@ -112,6 +114,10 @@ def check_config(spec: HuggingFaceSpec, folder: Path) -> None:
     if spec.mixture is not None and replace(spec.mixture, balance=0.0) != mixture_of(network):
         raise DataError(
             "[model.mixture] differs from the model's config: `murmura new` writes the right table"
+        )
+    if bool(spec.nf4_parameters) != (Format.of(folder).method == "nf4"):
+        raise DataError(
+            "model.nf4_parameters contradicts the model's config: `murmura new` writes the right table"
         )
     if spec.has_balance and not hasattr(config, "output_router_logits"):
         raise DataError(f"model.mixture.balance: a {config.model_type!r} model has no such loss")

@@ -14,10 +14,10 @@ from torch import Tensor
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.huggingface import nf4
 from murmura.swarm.inputs.huggingface.conversion import Conversion
+from murmura.swarm.inputs.model_files.formats import BLOCK
 from murmura.swarm.inputs.model_files.offline import offline
 from murmura.swarm.runtime.hosting import device
 
-BLOCK: Final = 64
 _INT8_MAX: Final = 127
 
 

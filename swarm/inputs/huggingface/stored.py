@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import math
 import zlib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import torch
 from safetensors import SafetensorError
@@ -16,11 +18,27 @@ from torch import Tensor
 
 from murmura.protocols.shown import shown
 from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.huggingface.quantization import dequantize
 from murmura.swarm.inputs.huggingface.widening import widen_fp8, widen_mxfp4
-from murmura.swarm.inputs.model_files.folder import CONFIG, read_json
-from murmura.swarm.inputs.model_files.formats import ADVICE, FLOATS, Entry, Format, is_supported
+from murmura.swarm.inputs.model_files.formats import (
+    ADVICE,
+    BLOCK,
+    FLOATS,
+    NF4_SCALES_BLOCK,
+    Entry,
+    Format,
+    is_supported,
+)
 from murmura.swarm.runtime.hosting.progress import advance, check_interrupt
 from murmura.swarm.runtime.state.tensor_file import TensorReader
+
+
+class Nf4Matrix(NamedTuple):
+    """Its codes and scales are flat, since a block may continue in the next row."""
+
+    codes: Tensor
+    scales: Tensor
+    shape: tuple[int, int]
 
 
 class StoredTensors:
@@ -29,7 +47,7 @@ class StoredTensors:
     def __init__(self, files: Sequence[Path]) -> None:
         self._paths = files
         self._folder = folder = files[0].parent if files else Path()
-        self._format = Format.of(read_json(folder / CONFIG) if files else {}, folder)
+        self._format = Format.of(folder) if files else Format()
         with reading(folder):
             self._files = {key: file for file in map(TensorReader, files) for key in file.entries}
         headers = ((key, file.entries[key]) for key, file in self._files.items())
@@ -53,8 +71,11 @@ class StoredTensors:
         check_interrupt()
         self._check(key)
         entry = self.entries[key]
+        if self.is_nf4(key):
+            codes, scales, shape = self.read_nf4(key)
+            return dequantize(codes, scales, torch.bfloat16).view(shape)
         with reading(self._folder):
-            if entry.parts is None:
+            if not entry.parts:
                 return self._files[key].read(key)
             codes_key, scales_key = entry.parts
             codes = self._files[codes_key].read_as(codes_key, torch.uint8)
@@ -62,6 +83,29 @@ class StoredTensors:
         if self._format.method == "mxfp4":
             return widen_mxfp4(codes=codes, scales=scales)
         return widen_fp8(self._format.block_in(entry.shape), codes=codes, scales=scales)
+
+    def is_nf4(self, key: str) -> bool:
+        return self._format.method == "nf4" and bool(self.entries[key].parts)
+
+    def read_nf4(self, key: str) -> Nf4Matrix:
+        """Return a matrix without widening it. Its scales are those that bitsandbytes computes."""
+        check_interrupt()
+        shape, offset = self._nf4_state(key)
+        _, _, _, *scale_keys = self.entries[key].parts
+        with reading(self._folder):
+            codes = self._files[key].read(key).flatten().view(torch.uint8)
+            scales, *nested = (self._files[part].read(part) for part in scale_keys)
+        if nested:
+            levels, factors = nested
+            factors = factors.repeat_interleave(NF4_SCALES_BLOCK)[: len(scales)]
+            scales = levels[scales.long()].mul_(factors).add_(offset)
+        if not scales.isfinite().all():
+            raise self._unsupported(key, "has scales that are not finite")
+        return Nf4Matrix(codes, scales, shape)
+
+    def shape(self, key: str) -> tuple[int, ...]:
+        """Return the shape that `read` gives. For NF4, that needs more than the header."""
+        return self._nf4_state(key)[0] if self.is_nf4(key) else self.entries[key].shape
 
     def rows(self, key: str, rows: range) -> Tensor:
         """Return some rows of a matrix. Only a quantized one is read whole."""
@@ -87,7 +131,7 @@ class StoredTensors:
         }
 
     def outline(self, key: str) -> Tensor:
-        """Return a tensor of this shape on the meta device."""
+        """Return a tensor on the meta device, with the shape in `entries`."""
         return torch.empty(self.entries[key].shape, device="meta")
 
     def equal(self, *keys: str) -> bool:
@@ -109,12 +153,32 @@ class StoredTensors:
             check_interrupt()
         return value
 
+    def _nf4_state(self, key: str) -> tuple[tuple[int, int], float]:
+        """Return a matrix's shape, and the offset of its scales if they are quantized."""
+        _, (count,), (_, state_key, *_) = self.entries[key]
+        with reading(self._folder):
+            text = b"".join(self._files[state_key].chunks(state_key))
+        with suppress(ValueError, RecursionError):
+            match json.loads(text):
+                case {"quant_type": "nf4", "shape": [int(rows), int(columns)], **state} if (
+                    rows > 0
+                    and rows * columns == count
+                    and state.get("blocksize") == BLOCK
+                    and state.get("nested_blocksize", NF4_SCALES_BLOCK) == NF4_SCALES_BLOCK
+                    and isinstance(offset := state.get("nested_offset", 0.0), float)
+                ):
+                    return (int(rows), int(columns)), offset
+        raise self._unsupported(key, "has a quant_state that does not fit its codes")
+
     def _check(self, key: str) -> None:
         if not is_supported(key, entry := self.entries[key]):
-            raise DataError(
-                f"the weights in {self._folder} are quantized in an unsupported way"
-                f" ({shown(key[:120])} is {entry.dtype}, without scales that fit the config): {ADVICE}"
-            )
+            raise self._unsupported(key, f"is {entry.dtype}, without scales that fit the config")
+
+    def _unsupported(self, key: str, problem: str) -> DataError:
+        return DataError(
+            f"the weights in {self._folder} are quantized in an unsupported way"
+            f" ({shown(key[:120])} {problem}): {ADVICE}"
+        )
 
 
 @contextmanager

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import copy
 import functools
+import math
 import re
 from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
@@ -13,9 +14,10 @@ import torch
 from torch import Tensor, nn
 
 from murmura.swarm.inputs.data.errors import DataError
-from murmura.swarm.inputs.huggingface.frozen import freeze, widened
+from murmura.swarm.inputs.huggingface.frozen import FrozenWeight, freeze, widened
 from murmura.swarm.inputs.huggingface.stored import StoredTensors
 from murmura.swarm.inputs.huggingface.weight_cache import WeightCache, checksum
+from murmura.swarm.inputs.model_files.formats import BLOCK
 from murmura.swarm.runtime.hosting.load_progress import loading
 
 Place: TypeAlias = Callable[[Tensor], Tensor]
@@ -31,10 +33,17 @@ class Tensors(Protocol):
 class _InFiles(Protocol):
     def checksum(self, name: str) -> int: ...
 
+    def nf4(self, name: str) -> FrozenWeight | None: ...
+
 
 def checksum_of(weights: Tensors, name: str) -> int:
     """Identify a tensor, if possible without converting it."""
     return weights.checksum(name) if isinstance(weights, _InFiles) else checksum(0, weights[name])
+
+
+def nf4_of(weights: Tensors, name: str) -> FrozenWeight | None:
+    """Return a tensor that is published in NF4, with its own codes and scales."""
+    return weights.nf4(name) if isinstance(weights, _InFiles) else None
 
 
 class Naming:
@@ -71,6 +80,7 @@ class Weights:
 
     def __init__(self, files: Sequence[Path], network: Any, *, tied: bool) -> None:
         from transformers.core_model_loading import dot_natural_key
+        from transformers.pytorch_utils import Conv1D
 
         self._network = network
         self._folder = files[0].parent
@@ -80,6 +90,9 @@ class Weights:
         self._sources: dict[str, list[tuple[str, str | None]]] = {}
         """By name in the network: the keys in the files, each with the pattern of its converter."""
         self._shapes = {name: tensor.shape for name, tensor in naming.state.items()}
+        modules = network.named_modules()
+        self._transposed = {f"{path}.weight" for path, each in modules if isinstance(each, Conv1D)}
+        """bitsandbytes stores these as it does other linear layers, with a row for each output."""
         for key in sorted(self._stored.entries, key=dot_natural_key):
             name, pattern = naming.target_of(key)
             self._sources.setdefault(name, []).append((key, pattern))
@@ -99,7 +112,7 @@ class Weights:
         self._stored.check()
         found: dict[str, Tensor] = {}
         for name in self._sources.keys() & self._shapes.keys():
-            found |= self._converted(name, self._stored.outline)
+            found |= self._converted(name, functools.partial(self._outline, name))
         defaults = self._network._keys_to_ignore_on_load_missing or ()
         aliases = self._network.all_tied_weights_keys
         lacking = []
@@ -118,7 +131,32 @@ class Weights:
 
     def __getitem__(self, name: str) -> Tensor:
         """Read one tensor in its stored type, or in bfloat16 if it is stored quantized."""
-        return self._checked(name, self._converted(name, self._stored.read)[name]).contiguous()
+        tensor = self._converted(name, self._stored.read)[name]
+        if name in self._transposed and self._is_nf4(name):
+            tensor = tensor.T
+        return self._checked(name, tensor).contiguous()
+
+    def keeps_nf4(self, name: str) -> bool:
+        """Tell from the headers whether a tensor is stored in NF4, in rows of whole blocks."""
+        if not (name in self._sources and self._is_nf4(name) and len(self._shapes[name]) > 1):
+            return False
+        return not self._shapes[name][0 if name in self._transposed else -1] % BLOCK
+
+    def nf4(self, name: str) -> FrozenWeight | None:
+        """Read a tensor without widening it, if `keeps_nf4`. Experts are stacked like values."""
+        if not self.keeps_nf4(name):
+            return None
+        codes, scales = {}, {}
+        for key, _ in self._sources[name]:
+            matrix = self._stored.read_nf4(key)
+            rows, columns = matrix.shape
+            if columns % BLOCK:
+                raise self._misfit(f"{key} is {list(matrix.shape)}")
+            codes[key], scales[key] = matrix.codes.view(rows, -1), matrix.scales.view(rows, -1)
+        parts = (self._converted(name, each.pop)[name].contiguous() for each in (codes, scales))
+        weight = FrozenWeight(next(parts), next(parts), transposed=name in self._transposed)
+        self._checked(name, weight)
+        return weight
 
     def rows(self, name: str, rows: range) -> Tensor:
         """Read some rows of the embedding or the head."""
@@ -135,6 +173,16 @@ class Weights:
 
     def checksum(self, name: str) -> int:
         return self._stored.checksum(key for key, _ in self._sources[name])
+
+    def _is_nf4(self, name: str) -> bool:
+        return all(self._stored.is_nf4(key) for key, _ in self._sources[name])
+
+    def _outline(self, name: str, key: str) -> Tensor:
+        """An NF4 matrix is assumed to be as wide as the tensor that it becomes a part of."""
+        tensor = self._stored.outline(key)
+        columns = math.prod(self._shapes[name][-1:])
+        is_divisible = self._stored.is_nf4(key) and columns and not len(tensor) % columns
+        return tensor.view(-1, columns) if is_divisible else tensor
 
     def _checked(self, name: str, tensor: Tensor) -> Tensor:
         if tensor.shape != self._shapes[name]:
@@ -220,6 +268,8 @@ def fill(
 
 
 def _frozen(weights: Tensors, name: str, bits: int, cache: WeightCache | None) -> Tensor:
+    if (published := nf4_of(weights, name)) is not None:
+        return published
     if cache is None or bits >= 16:
         return freeze(weights[name], bits)
     return cache.freeze(name, lambda: weights[name], bits, original=checksum_of(weights, name))

@@ -26,7 +26,7 @@ def read_config(folder: Path) -> dict[str, Any]:
     from transformers.models.auto.modeling_auto import MODEL_FOR_CAUSAL_LM_MAPPING
 
     data = read_json(folder / CONFIG)
-    Format.of(data, folder)  # the key itself never reaches the library or an export
+    Format.of(folder)  # the key itself never reaches the library or an export
     kind = str(data.get("model_type"))
     is_causal = kind in CONFIG_MAPPING and CONFIG_MAPPING[kind] in MODEL_FOR_CAUSAL_LM_MAPPING
     if not is_causal and kind not in composite.TYPES:

@@ -6,20 +6,31 @@ import math
 from collections.abc import Mapping, Set
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from murmura.protocols.errors import DataError
+from murmura.swarm.inputs.model_files.folder import CONFIG, read_json
 
 FLOATS: Final = {"F32": "float32", "BF16": "bfloat16", "F16": "float16"}
 """By the name in a header."""
 ADVICE: Final = (
-    "use the model's 16-bit, MXFP4 or block-wise FP8 weights, and `murmura new PATH --lora 16"
-    " --base-bits 4` to save memory"
+    "use the model's 16-bit, bitsandbytes NF4, MXFP4 or block-wise FP8 weights, and `murmura new PATH"
+    " --lora 16 --base-bits 4` to save memory"
 )
+BLOCK: Final = 64
+"""Values that share a scale in NF4, and in Murmura's int8."""
+NF4_SCALES_BLOCK: Final = 256
+"""Scales that share a scale, if they are quantized too."""
 _WIDENED: Final = "BF16"
 _MXFP4_BLOCK: Final = 32
 """Values that share a scale. Each byte has two."""
 _ACTIVATION_SCALES: Final = ("activation_scale", ".input_scale")
+_NF4_STATE: Final = ".quant_state.bitsandbytes__nf4"
+_NF4_STATE_BYTES_MAX: Final = 1024
+_NF4_PLAIN: Final = (_NF4_STATE, ".quant_map", ".absmax")
+_NF4_NESTED: Final = (*_NF4_PLAIN, ".nested_quant_map", ".nested_absmax")
+_CODES_PER_ELEMENT: Final = {"U8": 2, "BF16": 4, "F16": 4, "F32": 8}
+"""bitsandbytes can declare its bytes as floats."""
 
 
 class Entry(NamedTuple):
@@ -27,20 +38,23 @@ class Entry(NamedTuple):
 
     dtype: str
     shape: tuple[int, ...]
-    parts: tuple[str, str] | None = None
-    """The keys of its codes and its scales, if it is stored quantized."""
+    parts: tuple[str, ...] = ()
+    """The keys of its codes and its scales, if it is stored quantized.
+
+    NF4 has its codes, then `_NF4_PLAIN` or `_NF4_NESTED`. Its shape is flat, because no header has it.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Format:
-    method: Literal["mxfp4", "fp8"] | None = None
+    method: Literal["mxfp4", "fp8", "nf4"] | None = None
     block: tuple[int, int] | None = None
     """The rows and columns that share an FP8 scale; None for a whole matrix."""
 
     @classmethod
-    def of(cls, config: Mapping[str, Any], folder: Path) -> Format:
-        """Interpret an untrusted config. Raises DataError for any other quantization."""
-        match config.get("quantization_config"):
+    def of(cls, folder: Path) -> Format:
+        """Interpret a model's untrusted config. Raises DataError for any other quantization."""
+        match read_json(folder / CONFIG).get("quantization_config"):
             case None:
                 return cls()
             case {"quant_method": "mxfp4"}:
@@ -52,6 +66,12 @@ class Format:
                     case [int(rows), int(columns)] if rows > 0 and columns > 0:
                         return cls("fp8", (rows, columns))
                 name = "an invalid FP8 block size"
+            case {"quant_method": "bitsandbytes", "load_in_4bit": True, **settings}:
+                if settings.get("bnb_4bit_quant_type") == "nf4":
+                    return cls("nf4")
+                name = "FP4 from bitsandbytes"
+            case {"quant_method": "bitsandbytes"}:
+                name = "int8 from bitsandbytes"
             case {"quant_method": str(method)}:
                 name = ascii(method[:40])
             case _:
@@ -63,8 +83,11 @@ class Format:
     def widened(self, stored: Mapping[str, Entry]) -> dict[str, Entry]:
         """Replace codes and scales by the tensors that they encode. Unmatched ones stay."""
         entries = dict(stored)
-        for key in stored if self.method else ():
-            name, entry = (self._fp8 if self.method == "fp8" else self._mxfp4)(key, stored)
+        if self.method is None:
+            return entries
+        match_parts = {"fp8": self._fp8, "mxfp4": self._mxfp4, "nf4": self._nf4}[self.method]
+        for key in stored:
+            name, entry = match_parts(key, stored)
             if entry.parts:
                 for part in entry.parts:
                     entries.pop(part, None)
@@ -100,6 +123,27 @@ class Format:
                     return name, Entry(_WIDENED, shape, (key, scales_key))
         return key, stored[key]
 
+    @staticmethod
+    def _nf4(key: str, stored: Mapping[str, Entry]) -> tuple[str, Entry]:
+        codes = stored[key]
+        count = math.prod(codes.shape) * _CODES_PER_ELEMENT.get(codes.dtype, 0)
+        blocks, rest = divmod(count, BLOCK)
+        match stored.get(key + _NF4_STATE):
+            case Entry("U8", (size,)) as state if (
+                size <= _NF4_STATE_BYTES_MAX and blocks and not rest
+            ):
+                common = [state, Entry("F32", (16,))]
+                groups = math.ceil(blocks / NF4_SCALES_BLOCK)
+                nested = [Entry("U8", (blocks,)), Entry("F32", (256,)), Entry("F32", (groups,))]
+                for suffixes, scales in (
+                    (_NF4_PLAIN, [Entry("F32", (blocks,))]),
+                    (_NF4_NESTED, nested),
+                ):
+                    parts = [key + suffix for suffix in suffixes]
+                    if list(map(stored.get, parts)) == common + scales:
+                        return key, Entry(_WIDENED, (count,), (key, *parts))
+        return key, codes
+
 
 def is_supported(key: str, entry: Entry) -> bool:
     """Tell whether a result of `Format.widened` holds values, rather than codes of another format."""
@@ -112,5 +156,5 @@ def widened_keys(keys: Set[str]) -> set[str]:
     """Predict the keys of `Format.widened` from an index, which has no types or shapes."""
     packed = {key.removesuffix("_blocks") for key in keys if key.endswith("_blocks")}
     parts = {name + suffix for name in packed for suffix in ("_blocks", "_scales")}
-    scales = ("_scale_inv", *_ACTIVATION_SCALES)
+    scales = ("_scale_inv", *_ACTIVATION_SCALES, *_NF4_NESTED)
     return packed | {key for key in keys - parts if not key.endswith(scales)}

@@ -52,6 +52,8 @@ HEADS: Final = {"embed_out", "lm_head"}
 """The names of these modules in `transformers`, as LoRA targets."""
 FROZEN_BITS: Final = {32: 32.0, 16: 16.0, 8: 8.25, 4: 4.25}
 """Including the scales of quantized blocks."""
+NF4_BITS: Final = 4.5
+"""Of published NF4, whose scales need float32."""
 
 
 def whole(model: Transformer) -> Cut:
@@ -93,8 +95,19 @@ def frozen_bytes(model: Transformer, cut: Cut) -> int:
     """Return the size of the base model under adapters. Embedding and head are not quantized."""
     if model.lora is None:
         return 0
-    layers = model.layer_parameters * len(cut.layers) * FROZEN_BITS[model.base_bits]
+    layers = model.layer_parameters * len(cut.layers) * layer_bits(model)
     return int(layers + _end_parameters(model, cut) * max(16, model.base_bits)) // 8
+
+
+def nf4_share(model: Transformer) -> float:
+    """Return the share of the layers' weights that are published in NF4."""
+    return min(1.0, model.nf4_parameters / (model.layer_parameters * model.layers))
+
+
+def layer_bits(model: Transformer) -> float:
+    """Return the mean bits of a frozen weight in the layers."""
+    share = nf4_share(model)
+    return share * NF4_BITS + (1 - share) * FROZEN_BITS[model.base_bits]
 
 
 def widened_bytes(model: Transformer, cut: Cut) -> int:
@@ -102,7 +115,7 @@ def widened_bytes(model: Transformer, cut: Cut) -> int:
 
     That saves a conversion in every product. Only a small model's memory is worth the time.
     """
-    size = frozen_bytes(model, cut) if model.base_bits == 16 and not model.mixture else 0
+    size = frozen_bytes(model, cut) if layer_bits(model) == 16 and not model.mixture else 0
     return size if size <= _WIDENED_BYTES_MAX else 0
 
 

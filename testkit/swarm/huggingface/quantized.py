@@ -8,10 +8,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import pytest
 import torch
 from safetensors.torch import load_file, save_file
 
-from testkit.swarm.huggingface.folders import make_folder
+from testkit.swarm.huggingface.folders import make_folder, transformers
 from testkit.swarm.huggingface.published import update_json
 
 
@@ -39,6 +40,27 @@ def make_fp8(folder: Path, block: tuple[int, int] = (8, 16)) -> Path:
         tensors[name] = torch.randn(shape).to(torch.float8_e4m3fn)
         tensors[f"{name}_scale_inv"] = 0.2 * torch.rand(grid)
     return _save(folder, tensors, {"quant_method": "fp8", "weight_block_size": block})
+
+
+def make_nf4(folder: Path, kind: str = "llama", sizes: Any = (), **settings: Any) -> Path:
+    """Let `transformers` write a model, with the parts of each matrix in several shards."""
+    sizes = {"hidden_size": 64, "head_dim": 16, "initializer_range": 0.1} | dict(sizes)
+    quantize_to_nf4(make_folder(folder, kind=kind, **sizes), folder, **settings)
+    write_shards(
+        folder, read_tensors(folder), lambda name: "scales" if "absmax" in name else "codes"
+    )
+    return folder
+
+
+def quantize_to_nf4(source: Path, folder: Path, **settings: Any) -> None:
+    """`settings` are those of `BitsAndBytesConfig`. By default, the scales are quantized too."""
+    pytest.importorskip("bitsandbytes")
+    defaults = {"bnb_4bit_quant_type": "nf4", "bnb_4bit_use_double_quant": True}
+    config = transformers.BitsAndBytesConfig(load_in_4bit=True, **defaults | settings)
+    model = transformers.AutoModelForCausalLM.from_pretrained(
+        source, dtype=torch.bfloat16, quantization_config=config, device_map="cpu"
+    )
+    model.save_pretrained(folder)
 
 
 def read_tensors(folder: Path) -> dict[str, torch.Tensor]:

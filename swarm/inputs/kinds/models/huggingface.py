@@ -38,7 +38,7 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
         packages = {"transformers": "huggingface"}
         if self.spec.lora:
             packages["peft"] = "huggingface"
-        if self.spec.base_bits == 4 and holds_weights:
+        if (self.spec.base_bits == 4 or self.spec.nf4_parameters) and holds_weights:
             packages["bitsandbytes"] = "quantization"
         return packages
 
@@ -68,7 +68,8 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
     def as_stored(self) -> HuggingFaceSpec:
         """Runs without `base_bits` also keep a 16-bit base in 16 bits. The size of its files shows it."""
         spec = self.spec
-        if spec.lora and spec.base_bits == 32 and spec.folder and not spec.hub:
+        is_plain = spec.base_bits == 32 and not spec.nf4_parameters
+        if spec.lora and is_plain and spec.folder and not spec.hub:
             with suppress(OSError, DataError):
                 files = weight_files(self._folder, spec.files, partial=True)
                 if 0 < sum(file.stat().st_size for file in files) < 2.1 * spec.parameters:
@@ -95,6 +96,7 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
             "base_is_unconfirmed": bool(spec.hub) and not is_confirmed(spec),
             "base_sha256": spec.sha256,
             "base_bits": spec.base_bits if spec.is_quantized else None,
+            "base_is_nf4": bool(spec.nf4_parameters),
         }
 
     def build_stage(self, cut: Cut, seed: int) -> StageModule:

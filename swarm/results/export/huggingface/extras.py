@@ -43,7 +43,7 @@ class ExtraTensors:
             if key in keys and is_supported(key, entry):
                 is_main = FLOATS.get(entry.dtype) == main
                 kind = getattr(torch, dtype) if is_main else dtype_of(entry.dtype)
-                self.forms[key] = torch.empty(entry.shape, dtype=kind, device="meta")
+                self.forms[key] = torch.empty(self._stored.shape(key), dtype=kind, device="meta")
 
     def __getitem__(self, key: str) -> Tensor:
         tensor = self._stored.read(key)

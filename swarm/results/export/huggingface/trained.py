@@ -13,7 +13,7 @@ from murmura.swarm.inputs.huggingface.adapters import Merger, adapts_ends
 from murmura.swarm.inputs.huggingface.base_model import check_base
 from murmura.swarm.inputs.huggingface.causal_lm import PREFIX, open_weights, skeleton
 from murmura.swarm.inputs.huggingface.hub import with_all_weights
-from murmura.swarm.inputs.huggingface.weights import as_frozen
+from murmura.swarm.inputs.huggingface.weights import as_frozen, nf4_of
 from murmura.swarm.inputs.model_files.config import open_config
 from murmura.swarm.inputs.model_files.folder import has_weights
 
@@ -65,6 +65,8 @@ class TrainedModel:
     def __getitem__(self, name: str) -> Tensor:
         """Raises DataError."""
         if self._merger is not None:
+            if (published := nf4_of(self._base, name)) is not None:
+                return self._merger.merged(name, published.widened().contiguous())
             weight = self._base[name]
             if self._bits and name in self._frozen:
                 weight = as_frozen(self.network, name, weight, self._bits)

@@ -10,8 +10,11 @@ from murmura.swarm.inputs.files.weights import header_span
 from murmura.swarm.inputs.huggingface.hub import find_revision
 from murmura.swarm.inputs.model_files.folder import files_in
 from testkit.fakes.local_hub import COMMIT, MODEL
+from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.huggingface.published import update_json
-from testkit.swarm.huggingface.quantized import make_fp8
+from testkit.swarm.huggingface.quantized import make_fp8, make_nf4
+
+BITSANDBYTES = {"quant_method": "bitsandbytes"}
 
 
 def fetch():
@@ -39,6 +42,8 @@ def test_exactly_the_indexed_shards_are_downloaded_once(tmp_path, serve):
     ("change", "says"),
     [
         ({"quantization_config": {"quant_method": "gptq"}}, "are quantized with 'gptq'"),
+        ({"quantization_config": BITSANDBYTES}, "are quantized with int8 from bitsandbytes"),
+        ({"quantization_config": BITSANDBYTES | {"load_in_4bit": True}}, "are quantized with FP4"),
         ({"quantization_config": None}, "are quantized .* F8_E4M3"),
         ({"model_type": "own"}, "is of type 'own'"),
         ({}, "has no tokenizer.json"),
@@ -54,6 +59,18 @@ def test_a_refusal_costs_only_headers(tmp_path, serve, change, says):
         fetch()
     sent = sum(each.byte_count for each in hub.downloads if each.name == "codes.safetensors")
     assert sent <= header_span(source / "codes.safetensors").stop
+
+
+def test_an_nf4_model_is_planned_or_refused_from_its_headers(tmp_path, serve):
+    source = make_nf4(tmp_path / "source")
+    hub, data = serve(source, kind="model"), write_rows(tmp_path / "faq.jsonl", faq(12))
+    with pytest.raises(ConfigError, match=f"{MODEL} is a bitsandbytes NF4 checkpoint"):
+        new(data, MODEL, all_weights=True)
+    sent = sum(each.byte_count for each in hub.downloads if each.name == "codes.safetensors")
+    assert sent <= header_span(source / "codes.safetensors").stop
+    split = new(data, MODEL, stages=2).model
+    assert not split.folder
+    assert split.nf4_parameters == new(data, source).model.nf4_parameters
 
 
 @pytest.mark.parametrize("version", [2, 3])

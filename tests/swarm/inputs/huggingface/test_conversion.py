@@ -5,8 +5,9 @@ import torch
 
 from murmura.swarm.inputs.huggingface import conversion, nf4, quantization
 from murmura.swarm.inputs.huggingface.causal_lm import build_whole
-from murmura.swarm.inputs.huggingface.quantization import BLOCK, bitsandbytes, quantize_matrix
+from murmura.swarm.inputs.huggingface.quantization import bitsandbytes, quantize_matrix
 from murmura.swarm.inputs.huggingface.widening import widen_fp8, widen_mxfp4
+from murmura.swarm.inputs.model_files.formats import BLOCK
 from murmura.swarm.runtime.hosting.load_progress import loaded_share
 from testkit.swarm.huggingface.folders import make_folder
 
