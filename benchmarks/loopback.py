@@ -12,6 +12,14 @@ from typing import Final
 from murmura.node.machine.control.local import MURMURA, LocalNode
 
 USUAL: Final = ("--threads", "1", "--nice", "0", "--notices", "off")
+LOCAL: Final = (
+    "--listen",
+    "/ip4/127.0.0.1/tcp/0",
+    "--no-port-map",
+    "--no-page",
+    "--device",
+    "cpu",
+)
 
 
 def state_dir(run_file: Path, member: int) -> Path:

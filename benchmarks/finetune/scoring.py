@@ -2,29 +2,36 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import torch
 import torch.nn.functional as F
 from peft import PeftModel
+from torch import Tensor
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
 from benchmarks.finetune.data import Example
 
 
-@torch.no_grad()
 def answer_loss(base: Path, examples: list[Example], adapters: Path | None = None) -> float:
     """Return the mean cross-entropy over all answer tokens, in nats."""
-    tokenizer = AutoTokenizer.from_pretrained(base)
     model = AutoModelForCausalLM.from_pretrained(base, dtype=torch.float32)
     if adapters is not None:
         model = PeftModel.from_pretrained(model, adapters)
     model.eval()
+    return loss_of(lambda tokens: model(tokens).logits, base, examples)
+
+
+@torch.no_grad()
+def loss_of(logits_of: Callable[[Tensor], Tensor], base: Path, examples: list[Example]) -> float:
+    """Like `answer_loss`, for any model with the tokenizer of `base`."""
+    tokenizer = AutoTokenizer.from_pretrained(base)
     losses = []
     for example in examples:
         prompt, answer = prompt_and_answer(tokenizer, example)
-        logits = model(torch.tensor([prompt + answer[:-1]])).logits[0, -len(answer) :]
+        logits = logits_of(torch.tensor([prompt + answer[:-1]]))[0, -len(answer) :].float()
         losses.append(F.cross_entropy(logits, torch.tensor(answer), reduction="none"))
     return float(torch.cat(losses).mean())
 

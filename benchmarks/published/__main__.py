@@ -13,7 +13,7 @@ from typing import Any, Final
 import click
 
 from benchmarks.bounds import Record, judge, report_and_exit
-from benchmarks.published import catalogue, experts, mixtures, real, stage_memory
+from benchmarks.published import catalogue, experts, mixtures, nf4, real, stage_memory
 
 AT_LEAST: Final = {"catalogue_size": 25, "expert_token_speedup": 20, "expert_training_speedup": 2}
 AT_MOST: Final = {
@@ -28,13 +28,20 @@ RECORDS: Final = {
     "stage_forecast_error": Record(0.11, noise=0.06),
     "gain_ratio_to_one_process": Record(1.0, noise=0.03),
 }
-REAL_AT_LEAST: Final = {"gain_ratio_to_one_process": 0.95}
-REAL_AT_MOST: Final = {"audits_failed": 0}
+WITH_REAL_WEIGHTS: Final = {"pipeline": real, "nf4": nf4}
+"""Each has its `figures` and their bounds."""
 
 
 @click.command(help=__doc__)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (the default).")
-@click.option("--real", "is_real", is_flag=True, help=f"Tune {real.MODEL} instead.")
+@click.option(
+    "--real",
+    "part",
+    type=click.Choice(list(WITH_REAL_WEIGHTS)),
+    is_flag=False,
+    flag_value="pipeline",
+    help="Measure this with real weights instead; without a value, the pipeline.",
+)
 @click.option(
     "--data",
     type=click.Path(path_type=Path),
@@ -43,17 +50,18 @@ REAL_AT_MOST: Final = {"audits_failed": 0}
 @click.option(
     "--keep", type=click.Path(path_type=Path), help="A new directory for logs and checkpoints."
 )
-def main(*, as_json: bool, is_real: bool, data: Path | None, keep: Path | None) -> None:
+def main(*, as_json: bool, part: str | None, data: Path | None, keep: Path | None) -> None:
     """Measure, print, and exit 1 if a figure has regressed."""
-    if is_real != (data is not None):
+    if (part is None) != (data is None):
         raise click.UsageError("--real and --data DIR need each other")
     started_s = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="murmura-") as temporary:  # sockets need a short path
         folder = (keep or Path(temporary)).absolute()
         folder.mkdir(exist_ok=True)
-        if data is not None:
-            found = real.figures(folder, data)
-            verdict = judge(found, REAL_AT_LEAST, REAL_AT_MOST, RECORDS)
+        if part is not None:
+            chosen = WITH_REAL_WEIGHTS[part]
+            found = chosen.figures(folder, data)
+            verdict = judge(found, chosen.AT_LEAST, chosen.AT_MOST, RECORDS)
         else:
             found = _measure(folder)
             verdict = judge(found, AT_LEAST, AT_MOST, RECORDS)

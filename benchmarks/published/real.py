@@ -23,6 +23,8 @@ from murmura.swarm.pipeline.reference import train_reference
 from murmura.swarm.pipeline.trainer.data import load_dataset
 
 MODEL: Final = "ibm-granite/granite-3.1-1b-a400m-instruct"
+AT_LEAST: Final = {"gain_ratio_to_one_process": 0.95}
+AT_MOST: Final = {"audits_failed": 0}
 _STAGES: Final = 3
 _TRAIN_ROWS: Final = 36
 _TEST_ROWS: Final = 16

@@ -16,7 +16,7 @@ from benchmarks.finetune.data import Example
 from benchmarks.finetune.scoring import answer_loss
 from benchmarks.job.ours import TIMEOUT_S, on_core
 from benchmarks.job.tuning import time_trl
-from benchmarks.loopback import USUAL
+from benchmarks.loopback import LOCAL, USUAL
 from benchmarks.tasks import published, trl_dpo
 from benchmarks.tasks.preferences import log_probabilities
 from benchmarks.tasks.rows import Row, Rows, write_rows
@@ -33,14 +33,6 @@ AT_LEAST: Final = {
     "instruction_gain_ratio": 0.97,
 }
 _ROWS: Final = "rows.jsonl"
-_LOCAL: Final = (
-    "--listen",
-    "/ip4/127.0.0.1/tcp/0",
-    "--no-port-map",
-    "--no-page",
-    "--device",
-    "cpu",
-)
 
 
 class TrlSettings(NamedTuple):
@@ -165,7 +157,7 @@ def train(folder: Path, base: Path, rows: Rows, *options: str) -> float:
     file = write_rows(folder / _ROWS, rows.training)
     places = ("-o", folder / "ours", "--state-dir", folder / "state")
     command: list[str | Path]
-    command = [*on_core(0), *MURMURA, "train", file, "--model", base, *places, *_LOCAL, *USUAL]
+    command = [*on_core(0), *MURMURA, "train", file, "--model", base, *places, *LOCAL, *USUAL]
     began_s = time.monotonic()
     with (log := folder / "train.log").open("w") as out:
         done = subprocess.run(
