@@ -22,6 +22,8 @@ OTHER_DATA: Final = Margin(0.5, 0.15)
 _LEARNS_OTHER_DATA: Final = Margin(2.0, 0.5)
 _FAILS_OTHER_DATA: Final = Margin(0.1, 0.03)
 """These two apply if the sender passes its own test, and if it fails while we pass ours."""
+_PAIR: Final = Margin(0.1, 0.03)
+"""No usual neighbour shows how honest models differ. At a high rate, a smaller batch added up to 0.14."""
 _PROBATION: Final = 8
 """Good models before a very far one counts. Far too high a learning rate is better at first."""
 _RADIUS: Final = 3.0
@@ -178,8 +180,10 @@ class Trust:
         return ""
 
     def _margin(self, found: Finding, own: OwnLoss) -> Margin:
+        if self._same_data and self._has_subjects:
+            return OTHER_DATA
         if self._same_data:
-            return OTHER_DATA if self._has_subjects else SAME_DATA
+            return SAME_DATA if len(self._records) > 1 else _PAIR
         if own.learns and found.self_test.learns is False:
             return _FAILS_OTHER_DATA
         return _LEARNS_OTHER_DATA if found.self_test.learns else OTHER_DATA

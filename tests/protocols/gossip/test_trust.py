@@ -39,6 +39,19 @@ def test_a_bad_model_is_refused_even_if_it_arrives_alone(same_data, fault):
     assert list(trust.refused) == [OTHER]
 
 
+@pytest.mark.parametrize(
+    ("neighbours", "found", "is_averaged"),
+    [
+        ((OTHER,), {"rise": 0.14}, True),
+        ((OTHER,), {"rise": 0.2}, False),
+        ((OTHER,), {"rise": 0.14, "distance": 10}, False),
+        ((SOUND, OTHER), {"rise": 0.14}, False),
+    ],
+)
+def test_in_a_pair_a_near_model_may_be_a_little_worse(neighbours, found, is_averaged):
+    assert bool(weight(Trust(same_data=True), OTHER, neighbours=neighbours, **found)) == is_averaged
+
+
 def test_other_data_may_raise_the_loss():
     assert weight(Trust(same_data=False), OTHER, rise=0.6, forgotten=0.3) == 1
     assert weight(Trust(same_data=True), OTHER, rise=0.6) == 0
