@@ -658,7 +658,8 @@ class PipelineMode:
         is_first_start = not self._begun  # the flags apply to it alone
         if not node_options.host or (node_options.begin_anew and is_first_start):
             return None
-        found = await self._resuming.find(goes_back=self._goes_back)
+        is_forced = self._forcing.awaits_term or (node_options.new_epoch and is_first_start)
+        found = await self._resuming.find(goes_back=self._goes_back, is_forced=is_forced)
         if found is None:
             return None
         claims = found.disk.claims
@@ -668,7 +669,7 @@ class PipelineMode:
             found=found,
             folder=self._context.folder,
             load=functools.partial(self._resuming.load, found),
-            new_epoch=self._forcing.awaits_term or (node_options.new_epoch and is_first_start),
+            new_epoch=is_forced,
             gives_way=self._given_up is not None,
             is_private=self._context.run_key is not None,
         )

@@ -33,7 +33,7 @@ class Resuming:
 
     def __init__(self, context: RunContext, steps: dict[int, Record], audits: AuditStore) -> None:
         self.stage: int | None = None
-        """The stage that this node hosted last, in a run with copies. `find` sets it."""
+        """The stage that this node offers from its copies, in a run that has them. `find` sets it."""
         self._context = context
         self._spec = pipeline_of(context.run)
         self._steps = steps
@@ -60,11 +60,12 @@ class Resuming:
                 return tensors
         return None
 
-    async def find(self, *, goes_back: bool) -> FromDisk | None:
+    async def find(self, *, goes_back: bool, is_forced: bool) -> FromDisk | None:
         """Return what this node offers for a restart, or None if there is nothing.
 
         Args:
           goes_back: The members have given up the run's current state.
+          is_forced: The run is to resume without its missing members, so even a spare offers a stage.
         """
         context = self._context
         journal = context.folder / JOURNAL
@@ -72,6 +73,9 @@ class Resuming:
         candidates = await context.checkpoints.scan(self._spec.steps)
         if self._spec.copies:
             self.stage = await trio.to_thread.run_sync(last_stage, journal, context.me)
+        takes_over = self._spec.copies and self.stage is None and is_forced
+        if takes_over:
+            self.stage = next(iter(context.fitting_stages), 0)
         if self.stage is not None:
             part = part_name(self.stage)
             candidates += [copy for copy in copies if copy.manifest.part == part]
@@ -79,7 +83,7 @@ class Resuming:
             candidates.sort(key=lambda c: (c.manifest.order, c.manifest.part == part), reverse=True)
         # Verify checkpoints before offering them, because others will depend on them.
         verified = [c for c in candidates if await context.checkpoints.load(c, None) is not None]
-        read = functools.partial(read_disk, me=context.me)
+        read = functools.partial(read_disk, me=context.me, is_needed=takes_over)
         run = RunID(context.run.origin.digest)
         found = await trio.to_thread.run_sync(read, context.folder, journal, run, verified)
         final = await trio.to_thread.run_sync(read_final, context.folder, context.run)

@@ -84,6 +84,22 @@ def test_a_pipeline_fails_over_without_an_operator(survivor, undisturbed):
     assert play(scenario) == undisturbed
 
 
+def test_a_spare_that_survives_alone_continues_from_its_copies(undisturbed):
+    async def scenario(world):
+        run, hosts = await start(world, PIPELINE, "abcd")
+        hosts.remove(spare := next(node for node in hosts if node.progress.role == "spare"))
+        for node in hosts:
+            await node.kill()
+        await world.until(lambda: "resume --force" in str(spare.progress.waiting_for))
+        await spare.output("resume --force")
+        added = [world.node(name) for name in "xy"]
+        for node in added:
+            await run.join(node, spare, "--model a-files/first-base")
+        return await common_model(world, spare, *added)
+
+    assert play(scenario) == undisturbed
+
+
 def test_a_survivor_that_has_restarted_fails_over_too(undisturbed):
     async def scenario(world):
         run, nodes = await start(world, with_failover(PIPELINE))

@@ -84,6 +84,7 @@ def read_disk(
     checkpoints: Sequence[Checkpoint],
     *,
     me: PeerID | None = None,
+    is_needed: bool = False,
 ) -> FromDisk | None:
     """Read this node's stored state, or return None if it cannot help to resume.
 
@@ -92,6 +93,7 @@ def read_disk(
     Args:
       checkpoints: Newest first.
       me: This node. A voter is needed even if it has no checkpoint.
+      is_needed: So is this node, although it may have no vote.
     """
     offers: list[Offer] = []
     by_root: dict[bytes, Checkpoint] = {}
@@ -117,7 +119,7 @@ def read_disk(
         log.warning("the journal cannot be read to its end: %s", error)
     for record in committed:  # these also name members, in case the journal is lost
         former_members.add(record)
-    if newest is None or not (offers or decides_after(newest, me)):
+    if newest is None or not (offers or is_needed or decides_after(newest, me)):
         return None
     kept, problem = _kept(folder / VOTE, run)
     before = max((term for term in members if term < newest.epoch), default=newest.epoch)
