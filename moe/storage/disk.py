@@ -190,10 +190,10 @@ async def wait_for_other_disks() -> None:
 
 
 def _is_urgent(uid: ExpertUID, part: Part, core: Placement) -> bool:
-    """Tell whether the run would wait for this state after a crash, and no newer one is coming."""
+    """Tell whether the run would wait for this state after a crash, and no regular write covers it."""
     if uid in core.own:
-        is_unused = not (part.version or core.safeguard.needs_all)
-        return core.safeguard.is_trained and (is_unused or bool(core.safeguard.final_versions))
+        is_new = not part.version
+        return core.safeguard.is_trained and (is_new or bool(core.safeguard.final_versions))
     return core.memories[uid].missing_since_s is not None
 
 
