@@ -157,11 +157,12 @@ class Outboxes:
 
 
 def _level_of(error: Exception) -> int:
-    """Peers that are loading, leaving or gone are normal, and need no action from a user."""
+    """Peers that are loading, amending, leaving or gone are normal, and need no action from a user."""
     if isinstance(error, NotServedError):
         return logging.DEBUG
     if isinstance(error, CallError):
-        return logging.INFO if error.code in ("busy", "draining") else logging.WARNING
+        is_normal = error.code in ("busy", "draining", "wrong-run")
+        return logging.INFO if is_normal else logging.WARNING
     return logging.WARNING if isinstance(error, RemoteProtocolError) else logging.INFO
 
 
