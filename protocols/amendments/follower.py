@@ -102,6 +102,8 @@ class Follower:
         self._due: dict[PeerID, tuple[float, float]] = {}
         """By contact: the time of the next announcement, and the interval after it."""
         self._refused_by: PeerID | None = None
+        self.has_compared = False
+        """A member's chain has turned out to be no newer than ours."""
         self._accepted_by: set[PeerID] = set()
 
     @property
@@ -143,12 +145,14 @@ class Follower:
             except RemoteProtocolError as error:
                 yield Blame(peer, error.reason)
             else:
+                self.has_compared = True
                 yield from self._adopt(now_s, chain)
         elif self._refuses(peer):
             yield Send(peer, Message(refused=True))
         elif message.rank is not None:
             self._refused_by = None
             self._accepted_by.add(peer)
+            self.has_compared |= message.rank <= self.chain.rank
             if message.rank < self.chain.rank:
                 yield Send(peer, Message(chain=self.chain.links))
             elif message.rank > self.chain.rank:

@@ -1,5 +1,6 @@
 """A machine that joins over a home link never delays the owner's model."""
 
+import re
 from dataclasses import replace
 from pathlib import Path
 
@@ -77,6 +78,24 @@ def test_a_friend_who_would_not_help_is_a_spare_and_still_gets_the_model(kind, a
         assert any("this node is a spare" in line for line in friend.log)
         size = Path("a-files/first-base/model.safetensors").stat().st_size
         assert world.internet.access["b"].received_bytes / (4 * SCALE * size) < 1.5
+
+    play(scenario)
+
+
+def test_join_forecasts_the_rest_of_the_amended_run():
+    async def scenario(world):
+        run = Run(world, TUNING)
+        owner, friend = map(world.node, "ab")
+        await run.found(owner)
+        await world.until(lambda: owner.step >= 2)
+        await owner.output("amend --steps 4321")
+        await world.until(lambda: owner.step >= 5)
+        friend.verb = "join"
+        await run.join(friend, owner, "--model a-files/first-base")
+        await world.until(lambda: friend.progress.samples_trained)
+        said = friend.daemon.stdout + friend.daemon.stderr
+        assert "for 4,321 steps" in said
+        assert re.search(r"left after step [5-9]\b", said)
 
     play(scenario)
 

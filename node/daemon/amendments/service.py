@@ -41,6 +41,7 @@ from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.replies import Hello
+from murmura.protocols.run import RunSpec
 from murmura.protocols.status.services import AmendmentsSection
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming
 from murmura.swarm.runtime.calls.endpoints import Endpoints
@@ -138,6 +139,11 @@ class Amendments:
             "applied": entries[:applied],
             "pending": entries[applied:],
         }
+
+    @property
+    def newest_run(self) -> RunSpec | None:
+        """The run with all amendments, even pending ones. None until a member has shown its own."""
+        return self._core.chain.run if self._core.has_compared else None
 
     @property
     def problem(self) -> str:

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import statistics
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 import trio
 
+from murmura.node.daemon.amendments.service import Amendments
 from murmura.node.daemon.assembly.daemon import serve
 from murmura.node.daemon.assembly.startup import Startup, prepared
 from murmura.node.daemon.participation.participation import Participation
@@ -35,10 +37,17 @@ _LIST_S: Final = 30.0
 """A member that has just started serves the model's file list only once it has hashed the files."""
 _OWN_RUN_S: Final = 10.0
 """Members that have stayed in the invite's run get this long to answer first."""
+_AMENDMENTS_S: Final = 3.0
+_POLL_S: Final = 0.1
 _AGAIN_S: Final = 1.0
 _DONORS_MAX: Final = 8
 _IDLE_ROLES: Final = ("standby", "spare", "helps")
-_Heard: TypeAlias = Callable[[Iterable[PublicStatus]], None]
+
+
+@dataclass(slots=True)
+class _Heard:
+    statuses: Sequence[PublicStatus] = ()
+    amended: RunSpec | None = None
 
 
 def preview(
@@ -51,22 +60,23 @@ def preview(
     helper = effective.with_values(
         "preview", host=False, train=False, follow=False, page=False, http_listen="", device="cpu"
     )
-    statuses: list[PublicStatus] = []
+    heard = _Heard()
     with prepared(helper) as startup:
-        visit = partial(_visit, startup, statuses.extend, follows=effective.config.follow)
+        visit = partial(_visit, startup, heard, follows=effective.config.follow)
         try:
             (run_loop or trio.run)(visit)
         except BaseExceptionGroup as group:
             if group.subgroup(KeyboardInterrupt):
                 raise KeyboardInterrupt from group
             raise what_a_person_can_fix(group) from group
-        run = startup.membership.spec or _later_run(effective.paths, startup.membership.run_id)
-    return run, _state_of([status for status in statuses if status.run == run.run_id])
+        membership = startup.membership
+        run = heard.amended or membership.spec or _later_run(effective.paths, membership.run_id)
+    return run, _state_of([status for status in heard.statuses if status.run == run.run_id])
 
 
 def _state_of(statuses: Sequence[PublicStatus]) -> RunState:
     """A member's peers include this node, and members that have not answered."""
-    active = [status for status in statuses if status.in_run and status.role not in _IDLE_ROLES]
+    active = [s for s in statuses if (s.in_run or s.step) and s.role not in _IDLE_ROLES]
     if not active:
         return RunState()
     members = statistics.median_low(status.peers or 1 for status in active)
@@ -117,13 +127,23 @@ async def _stop_if_moved(participation: Participation, *, follows: bool) -> None
 async def _fetch_and_stop(participation: Participation, heard: _Heard) -> None:
     await participation.joining.run_known.wait()
     members = (await participation.transfers.shuffled_peers())[:_DONORS_MAX]
-    heard((await STATUS.ask_all(participation.caller, members, BRIEF)).values())
+    heard.statuses = list((await STATUS.ask_all(participation.caller, members, BRIEF)).values())
+    if members and participation.run.security.owner_key:
+        with trio.move_on_after(_AMENDMENTS_S):
+            await _hear_amendments(participation, heard)
     if model := participation.run.model.directory:
         async with ComputeThread("preview") as hashing:
             fetcher = FileFetcher(participation.caller, hashing)
             with trio.move_on_after(_LIST_S), suppress(OSError):
                 await _fetch_list(participation, fetcher, model.sha256)
     participation.machine.lifecycle.drain("the run is known")
+
+
+async def _hear_amendments(participation: Participation, heard: _Heard) -> None:
+    while heard.amended is None:
+        await trio.sleep(_POLL_S)
+        amendments = participation.machine.services.find(Amendments)
+        heard.amended = amendments.newest_run if amendments else None
 
 
 async def _fetch_list(participation: Participation, fetcher: FileFetcher, sha256: str) -> None:
