@@ -8,7 +8,6 @@ from typing import Final
 
 from benchmarks.week.events.scene import Scene
 from murmura.node.stored.history.contributions import read_ledger
-from murmura.protocols.run import RunSpec
 from testkit.world.inputs import write_text
 from testkit.world.node import Node
 
@@ -33,19 +32,19 @@ async def start_next_version(scene: Scene) -> None:
     group.change_command(owner, "--exit-when-done", f"--exit-when-done {_OPTIONS}")
 
 
-async def invite_strangers(scene: Scene, first: RunSpec) -> None:
+async def invite_strangers(scene: Scene) -> None:
     """The owner sends its new invite to those that are refused, and have no accepted work.
 
     Such a member may never have met the owner's node during the first run, and gets no new data.
     """
     group = scene.group
-    owner, *members = group.members
-    ledger = read_ledger(owner.state_dir / "runs" / str(first.run_id))
-    credited = {entry.peer for entry in ledger.entries if entry.samples}
-    for node in members:
-        if node.peer_id in credited:
+    owner = group.owner
+    ledgers = map(read_ledger, owner.state_dir.glob("runs/*/"))
+    credited = {entry.peer for ledger in ledgers for entry in ledger.entries if entry.samples}
+    for node in group.members:
+        if node is owner or node.peer_id in credited:
             continue
-        if await group.world.within(_REFUSAL_S, partial(_is_refused, node)):
+        if await group.world.within(_REFUSAL_S, partial(is_refused, node)):
             group.findings.note("new_invites", node)
             if not owner.is_running:
                 group.bring_back(owner, stays=True)
@@ -53,5 +52,5 @@ async def invite_strangers(scene: Scene, first: RunSpec) -> None:
             await group.invite_again(node, owner)
 
 
-def _is_refused(node: Node) -> bool:
+def is_refused(node: Node) -> bool:
     return any("ask the owner for a new invite" in line for line in node.log)

@@ -22,7 +22,7 @@ from benchmarks.week.failover import play_failover
 from benchmarks.week.findings import Findings
 from benchmarks.week.group import Group
 from benchmarks.week.late_owner import play_late_owner
-from benchmarks.week.next_version import invite_strangers, start_next_version
+from benchmarks.week.next_version import invite_strangers, is_refused, start_next_version
 from benchmarks.week.plans import Pair, Plan
 from murmura.node.stored.runs import stored_runs
 from testkit.world.kinds import KINDS
@@ -124,7 +124,7 @@ class _Week:
         assert first is not None
         await start_next_version(Scene(group, self._observer))
         await self._world.until(lambda: group.owner.run)
-        await invite_strangers(Scene(group, self._observer), first)
+        await invite_strangers(Scene(group, self._observer))
         for pair in self._plan.in_next_version:
             await self._play_pair(pair)
             await self._repair()
@@ -184,6 +184,8 @@ class _Week:
                 differing_s += _REPAIR_S
                 await trio.sleep(_REPAIR_S)
             await self._group.repair(stays=True)
+            if any(map(is_refused, self._group.members)):  # by a team's next run
+                await invite_strangers(Scene(self._group, self._observer))
         if differing_s >= SETTLE_S:
             self._findings.fail("models_differing", "the members export no common final model")
         else:
