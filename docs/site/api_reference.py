@@ -77,7 +77,7 @@ def _function(name: str, definition: ast.FunctionDef) -> Iterator[str]:
 
 def _signature(name: str, definition: ast.FunctionDef) -> str:
     result = ast.unparse(definition.returns) if definition.returns else "None"
-    if "property" in map(ast.unparse, definition.decorator_list):
+    if {"property", "cached_property"} & set(map(ast.unparse, definition.decorator_list)):
         return f"```python\n{name}: {result}\n```"
     arguments = [text for text in _arguments(definition.args) if text not in ("self", "cls")]
     end = ")" if definition.name == "__init__" else f") -> {result}"

@@ -1,10 +1,12 @@
 """Machines that a pipeline does not need at first: real daemons."""
 
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 import trio
 
+from murmura.swarm.pipeline.audits.examining import Examiner, _NoVerdictError
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play
 
@@ -125,6 +127,26 @@ def test_a_spare_leaves_the_score_to_the_others():
         assert spare.progress.answers is None
         assert spare.progress.held_out_loss == owner.progress.held_out_loss
         assert section(spare)["sample"] is None
+
+    play(scenario)
+
+
+def test_a_spare_audits_the_stages_that_no_host_can():
+    async def scenario(world):
+        prepare = Examiner._prepare
+
+        async def fails_on_hosts(examiner, stage):
+            if examiner._context.me != world.node("c").peer_id:
+                raise _NoVerdictError("no-memory", "injected")
+            await prepare(examiner, stage)
+
+        mock.patch.object(Examiner, "_prepare", fails_on_hosts).start()
+        *_, spare = await with_spare(world, TWO_STAGES)
+
+        def has_passed(stage):
+            return any(f"outcome=passed stage={stage}" in line for line in spare.log)
+
+        await world.until(lambda: has_passed(0) and has_passed(1))
 
     play(scenario)
 

@@ -41,8 +41,6 @@ class Auditors:
     reports: Mapping[PeerID, FindingsReport]
     weights: Mapping[PeerID, Collection[int]]
     """The stages whose pretrained weights each needs from no other member."""
-    last_step: int | None = None
-    """The end of the run waits for the audit of this step."""
 
     def outcome(self, subject: Subject, peer: PeerID) -> Outcome | None:
         findings = self.reports[peer].findings if peer in self.reports else ()
@@ -54,17 +52,13 @@ class Auditors:
         members = sorted(
             (m for m in self.view.members if m.peer in self.reports and m.peer != subject.host),
             key=lambda m: (
-                m.is_spare and not self._suits_spare(subject, m.peer),
+                m.is_spare,  # it may be slow, and gets its copies later than the hosts
                 subject.stage not in self.weights.get(m.peer, ()),
                 (m.stage, m.peer) < place,
                 m.stage,
             ),
         )
         return [m.peer for m in members if self.outcome(subject, m.peer) not in _AUDITORS_OWN]
-
-    def _suits_spare(self, subject: Subject, spare: PeerID) -> bool:
-        """A spare may be slow, and its download would take the hosts' links."""
-        return subject.step != self.last_step and subject.stage in self.weights.get(spare, ())
 
 
 class StepAudit:

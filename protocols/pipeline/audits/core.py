@@ -182,7 +182,7 @@ class Audits:
         reports = {peer: report for peer, (_, report) in self._heard.items()}
         reports[self._me] = self.report
         situation = self.situation
-        return Auditors(situation.record.view, reports, situation.weights, self._settings.steps - 1)
+        return Auditors(situation.record.view, reports, situation.weights)
 
     def is_suspended(self, peer: PeerID) -> bool:
         return any(each.subject.host == peer for each in self.suspensions)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import deque
 from collections.abc import Callable
 from typing import Final, Protocol, assert_never
 
@@ -43,6 +44,7 @@ from murmura.swarm.runtime.resources import Resources, interrupt_when_cancelled
 
 log = logging.getLogger(__name__)
 
+_RECENT_STEPS: Final = 256
 _LOOK_S: Final = 1.0
 _ASKED_MAX: Final = 4
 _MEMORY_BYTES_MIN: Final = 16 << 20
@@ -116,6 +118,8 @@ class Auditing:
         self._changed = changed
         self._decided_step = 0
         self._chosen: StepChosen | None = None
+        self._recent = deque[StepChosen](maxlen=_RECENT_STEPS)
+        """A spare learns which step was chosen only when it is assigned an audit."""
         self._order, self._orders = trio.open_memory_channel[Examine](1)
         assert peer.hooks.transcript is not None
         self._transcript = peer.hooks.transcript
@@ -167,9 +171,13 @@ class Auditing:
     def learned(self, record: Record) -> None:
         before = self._record
         self._record = record
-        if before is not None and record.commits_step and record.step == self._transcript.chosen:
-            self._chosen = StepChosen(trio.current_time(), record, before.view)
-            self._feed(self._chosen)
+        if before is not None and record.commits_step:
+            self._recent.appendleft(
+                committed := StepChosen(trio.current_time(), record, before.view)
+            )
+            if record.step == self._transcript.chosen:
+                self._chosen = committed
+                self._feed(committed)
         self.observe()
 
     def dismiss(self) -> bool:
@@ -261,7 +269,9 @@ class Auditing:
             async for order in self._orders:
                 subject = order.subject
                 started_s = trio.current_time()
-                outcome = await examiner.examine(order, self._chosen)
+                known = filter(None, (self._chosen, *self._recent))
+                chosen = next((c for c in known if c.record.step == subject.step + 1), None)
+                outcome = await examiner.examine(order, chosen)
                 self._store.outcomes[outcome] += 1
                 log.log(
                     logging.WARNING if outcome == "failed" else logging.INFO,

@@ -100,7 +100,7 @@ class Examiner:
 
     async def _examine_host(self, subject: Subject, chosen: StepChosen | None) -> Outcome:
         """A wrong microbatch is excused if the host shows a second one that is right."""
-        if chosen is None or chosen.record.step != subject.step + 1:
+        if chosen is None:
             raise _NoVerdictError("no-copy", "this node has not taken part in that step")
         microbatches = ids_of(chosen.record.counted.get(subject.host, 0))
         random.Random(f"{self._secret} {subject}").shuffle(microbatches)
