@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Final
 
 import trio
@@ -32,6 +31,8 @@ log = logging.getLogger(__name__)
 _LOOK_S: Final = 2.0
 _RETRY_S: Final = 60.0
 _MEASURE_AGAIN_S: Final = 3600.0
+_LINK_TESTS: Final = 4
+"""The best one counts, because activations can delay any single test to a third of the link's rate."""
 _IDLE_SHARE: Final = 0.5
 _PACED_STEPS: Final = 2
 _SETTLE_S: Final = 60.0
@@ -173,15 +174,19 @@ class Rearranging:
 
     async def _measure_link(self) -> None:
         """Files are paced by it, and a joining peer downloads them before it is a member."""
+        rates: list[float] = []
         while True:
             await trio.sleep(_LOOK_S)
-            view = self._peer.ledger.view
-            if self._peer.ledger.member is None:
+            others = [m.peer for m in self._peer.ledger.view.hosts if m.peer != self._peer.me]
+            if self._peer.ledger.member is None or not others:
                 continue
-            if others := [m.peer for m in view.hosts if m.peer != self._peer.me]:
-                rest_s = _RETRY_S
-                with suppress(*CALL_FAILURES):
-                    other = self._context.rng.choice(others)
-                    self._upload_bytes_s = await time_upload(self._caller, other)
-                    rest_s = _MEASURE_AGAIN_S
-                await trio.sleep(rest_s)
+            try:
+                rates.append(await time_upload(self._caller, self._context.rng.choice(others)))
+            except CALL_FAILURES:
+                await trio.sleep(_RETRY_S)
+                continue
+            self._upload_bytes_s = max(self._upload_bytes_s, *rates)
+            if len(rates) == _LINK_TESTS:
+                self._upload_bytes_s = max(rates)
+                rates.clear()
+                await trio.sleep(_MEASURE_AGAIN_S)

@@ -1,11 +1,15 @@
 """Machines that a pipeline does not need at first: real daemons."""
 
+import itertools
+from collections import defaultdict
 from dataclasses import replace
 from unittest import mock
 
 import pytest
 import trio
 
+from murmura.node.daemon.training.service import TrainingService
+from murmura.swarm.pipeline import rearranging
 from murmura.swarm.pipeline.audits.examining import Examiner, _NoVerdictError
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play
@@ -114,6 +118,22 @@ def test_a_host_paces_a_spares_files_only_while_the_run_trains():
         await spare.kill()
         await host.kill()
         await world.until(lambda: not is_paced(), 60)
+
+    play(scenario)
+
+
+def test_one_disturbed_link_test_does_not_decide_a_spares_rate():
+    async def scenario(world):
+        rates = defaultdict(lambda: itertools.cycle((1e6, 3e6, 1e6, 1e6)))
+
+        async def time_upload(caller, peer):
+            return next(rates[caller])
+
+        mock.patch.object(rearranging, "time_upload", time_upload).start()
+        *_, spare = await with_spare(world, TWO_STAGES)
+        await trio.sleep(30)
+        mode = spare.participation.machine.services.find(TrainingService)._mode
+        assert mode._rearranging.offer.upload_bytes_s == 3e6
 
     play(scenario)
 
