@@ -39,7 +39,8 @@ AT_MOST: Final = {
     "catch_up_bytes_of_six": 1.5,
     "friends_without_model": 0,
 }
-RECORDS: Final[dict[str, Record]] = {}
+RECORDS: Final = {"catch_up_bytes_of_six": Record(2.0, noise=0.3)}
+"""A peer that joins a group replays the rounds that pass during its download."""
 _SIX_HOSTS: Final = "six-hosts"
 
 
