@@ -35,6 +35,7 @@ SHOWN_BY = {
     "node/commands/cli/commands/service.py": ["service install"],
     "node/daemon/monitoring/brief.py": ["train"],
     "node/commands/cli/card_name.py": ["new", "train", "plan"],
+    "node/commands/create/model_folder.py": ["new", "train"],
     "node/commands/create/preferences.py": ["new", "train"],
     "node/commands/create/stage_copies.py": ["new", "train"],
     "node/commands/results/shared_model.py": ["export", "chat", "serve", "eval"],

@@ -59,6 +59,7 @@ def with_node(
             random.Random(1),
             new_epoch=False,
             gives_way=False,
+            is_private=False,
             begin=lambda record, offer: None,
             note=lambda record: None,
         )
