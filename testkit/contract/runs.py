@@ -50,13 +50,13 @@ def write_run(mode, folder, owner_dir):
     )
     assert found == 1, "a little rehearsal is enough"
     path = folder / "run.toml"
-    path.write_text(_with_replicas(mode, text))
+    path.write_text(_without_spares(mode, text))
     return path, data
 
 
-def _with_replicas(mode, text):
-    """The contract's guest must train, so it is no spare of a pipeline."""
-    return re.sub(r"(?m)^spares = .*\n", "", text) if mode == "pipeline" else text
+def _without_spares(mode, text):
+    """The contract's guest must train, so it is no spare of a pipeline or a mixture."""
+    return re.sub(r"(?m)^spares = .*\n", "", text) if mode in ("pipeline", "moe") else text
 
 
 def write_preference_run(mode, folder, owner_dir):
@@ -67,7 +67,7 @@ def write_preference_run(mode, folder, owner_dir):
     path = folder / "run.toml"
     text = command(owner_dir, "new", data, *common, *OPTIONS[mode]).stdout
     path.write_text(
-        _with_replicas(mode, text).replace("\n[pipeline]", "\n[pipeline]\npacked = true")
+        _without_spares(mode, text).replace("\n[pipeline]", "\n[pipeline]\npacked = true")
     )
     return path, data
 
