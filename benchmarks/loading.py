@@ -62,7 +62,7 @@ def _cases(folder: Path) -> Iterator[tuple[str, Callable[[], object]]]:
     yield "read_bfloat16", (read := partial(plain.read, "w"))
 
     def load(cache: Path) -> None:
-        WeightCache(cache).freeze("w", read, 4, original=plain.checksum(["w"]))
+        WeightCache(cache).frozen("w", lambda: freeze(read(), 4), 4, original=plain.checksum(["w"]))
 
     yield "first_load_nf4", lambda: load(Path(tempfile.mkdtemp(dir=folder)))
     yield "cached_load_nf4", lambda: load(folder / "cache")

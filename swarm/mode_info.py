@@ -75,6 +75,11 @@ class Forecast:
     """The weights and gradient on each further device; 0 if the part uses only one."""
     gpu_activation_bytes_max: int = 0
     """If it is more than `activation_bytes_max`, because a GPU takes larger microbatches."""
+    layers: int = 0
+    layer_bytes: int = 0
+    """The layers that a node may stream, and what each of them then frees."""
+    streaming_host_bytes: int = 0
+    """Replaces `host_bytes` if the layers are mapped files. It excludes those that are streamed."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -22,11 +22,18 @@ from benchmarks.gpu_cost.trial import traces
 from murmura.swarm.runtime.system.calls import usable_cores
 from testkit.devices.costs import CARDS
 
-AT_LEAST: Final = {"lora_speed_to_trl": 1.3, "qlora_speed_to_trl": 1.6}
+AT_LEAST: Final = {
+    "lora_speed_to_trl": 1.3,
+    "qlora_speed_to_trl": 1.6,
+    "streamed_32b_tokens_s": 90,
+    "streamed_30b_mixture_tokens_s": 500,
+    "four_streamed_to_pipeline": 1.8,
+}
 AT_MOST: Final = {
     "mixture_launches_per_token": 30,
     "mixture_waits_per_microbatch": 50,
     "t4_stage_time_to_3060": 1.6,
+    "hosts_for_235b": 6,
     "jobs_over_memory": 0,
 }
 RECORDS: Final = {
@@ -68,6 +75,14 @@ def _summary(jobs: dict[str, dict[str, Figures]]) -> Figures:
     def speed_to_trl(job: str) -> float:
         return float(jobs[job]["4090"]["trl"]["ms"] / jobs[job]["4090"]["ms"])
 
+    def group(job: str) -> Figures:
+        found: Figures = jobs[job]["3060"]["group"]
+        return found
+
+    def to_pipeline(model: str) -> float:
+        streamed, staged = group(f"streamed_{model}"), group(f"four_stages_{model}")
+        return float(streamed["useful_tokens_s"] / staged["useful_tokens_s"])
+
     formulas: dict[str, Callable[[], float]] = {
         "lora_speed_to_trl": lambda: speed_to_trl("lora"),
         "qlora_speed_to_trl": lambda: speed_to_trl("qlora"),
@@ -77,13 +92,21 @@ def _summary(jobs: dict[str, dict[str, Figures]]) -> Figures:
             per_token("stage", "T4", "ms") / per_token("stage", "3060", "ms")
         ),
         "mixture_hours_on_3060s": lambda: jobs["mixture"]["3060"]["hours"]["total"],
+        "streamed_32b_tokens_s": lambda: 1e3 / per_token("streamed_32b", "3060", "ms"),
+        "streamed_30b_mixture_tokens_s": lambda: 1e3 / per_token("streamed_mixture", "3060", "ms"),
+        "four_streamed_to_pipeline": lambda: min(map(to_pipeline, ("32b", "mixture"))),
+        "hosts_for_235b": lambda: group("235b")["machines"],
+        "tokens_s_of_235b": lambda: group("235b")["tokens_s"],
     }
     found: Figures = {}
     for name, formula in formulas.items():
         with suppress(KeyError):
             found[name] = formula()
     traced = [(CARDS[card], each) for cards in jobs.values() for card, each in cards.items()]
-    over = sum(each.get("peak_gib", 0) > card.free_gib for card, each in traced)
+    over = sum(
+        each.get("peak_gib", 0) > card.free_gib or each.get("host_gib", 0) > card.host_gib
+        for card, each in traced
+    )
     refused = sum("refused" in each for _, each in traced)
     return found | {"jobs_over_memory": over, "jobs_refused": refused}
 

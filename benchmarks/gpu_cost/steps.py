@@ -12,14 +12,16 @@ from typing import Any, Final, TypeAlias
 import torch
 from torch import Tensor
 
-from benchmarks.gpu_cost.jobs import UNHASHED
+from benchmarks.gpu_cost.jobs import UNHASHED, usable_memory
 from murmura.node.machine.host.config import NodeConfig
+from murmura.node.stored.forecast.memory import forecasts, least_need, program_bytes
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.data.sequences import PADDING
 from murmura.swarm.inputs.huggingface.frozen import FrozenWeight, freeze
 from murmura.swarm.inputs.huggingface.language_model import CachedSession
 from murmura.swarm.inputs.model_files.formats import BLOCK
+from murmura.swarm.mode_info import Forecast
 from murmura.swarm.pipeline.stage.model import open_stage
 from murmura.swarm.pipeline.trainer.data import load_dataset
 from murmura.swarm.runtime.hosting.device import precision
@@ -52,7 +54,15 @@ def whole_model(
     rows = _rows(run, task, typical)
     with _without_weights(run, card) as tracer:
         batches = task.batches(0, salt=b"")
-        learner = Learner(run, task, batches, seed=0, device=NAME, speedups=NodeConfig().speedups)
+        learner = Learner(
+            run,
+            task,
+            batches,
+            seed=0,
+            device=NAME,
+            spare_bytes=_spare_bytes(run, card),
+            speedups=NodeConfig().speedups,
+        )
         if float16 := learner.passes.acceleration.float16:
             float16._is_checked = True  # that happens once in a run
         for positions in (longest, typical):
@@ -64,7 +74,7 @@ def whole_model(
         found |= timeline.figures()
         if infers:
             found |= _inference(learner.hosted.module, rows, tracer)
-        return found | {"peak_gib": round(tracer.peak_bytes / 2**30, 2)}, rows
+        return found | _peaks(run, learner.hosted.module, tracer), rows
 
 
 def middle_stage(run: RunSpec, card: Card, folder: Path) -> Figures:
@@ -87,13 +97,36 @@ def middle_stage(run: RunSpec, card: Card, folder: Path) -> Figures:
         return dict(timeline.figures())
 
     with _without_weights(run, card) as tracer:
-        stage = open_stage(run, 1, "cuda")
+        stage = open_stage(run, 1, "cuda", _spare_bytes(run, card))
         passes(typical, max(inputs, key=Tensor.numel))
         found = passes(typical) | {"rows": rows, "tokens": round(rows * mean_tokens(run))}
         if run.model.transformer and run.model.transformer.mixture:
             tracer.skew = 1.0
             found["with_uneven_routing"] = passes(typical)
-        return found | {"peak_gib": round(tracer.peak_bytes / 2**30, 2)}
+        return found | _peaks(run, stage.module, tracer)
+
+
+def _part(run: RunSpec) -> Forecast:
+    """Return the forecast of what is traced."""
+    return forecasts(run)[run.mode == "pipeline"]
+
+
+def _spare_bytes(run: RunSpec, card: Card) -> int:
+    """Return what the node would leave to activations and further streamed layers."""
+    memory = usable_memory(card)
+    return max(0, memory.host_bytes - least_need(run, _part(run), memory).host_bytes) // 2
+
+
+def _peaks(run: RunSpec, module: Any, tracer: Tracer) -> Figures:
+    """The host has the layers that are really streamed, and the forecast of all else."""
+    part = _part(run)
+    state = part.streaming_host_bytes if module.streamed_layers else part.host_bytes
+    host_bytes = program_bytes(run) + state + module.streamed_layers * part.layer_bytes
+    return {
+        "peak_gib": round(tracer.peak_bytes / 2**30, 2),
+        "host_gib": round(host_bytes / 2**30, 2),
+        "streamed_layers": module.streamed_layers,
+    }
 
 
 def _inference(module: Any, rows: list[list[int]], tracer: Tracer) -> Figures:

@@ -13,13 +13,12 @@ from typing import Any, Final
 
 from transformers import AutoTokenizer
 
-from benchmarks.finetune.data import Example, copy_rows
-from benchmarks.finetune.scoring import answer_loss, loss_of
+from benchmarks.finetune.data import copy_rows
+from benchmarks.finetune.scoring import answer_loss
 from benchmarks.loopback import LOCAL, USUAL
+from benchmarks.published.scoring import our_loss
 from benchmarks.real_models.models import model_folder
 from murmura.node.machine.control.local import MURMURA
-from murmura.swarm.inputs.huggingface.loading import Target
-from murmura.swarm.inputs.huggingface.text_model import open_folder
 from murmura.swarm.inputs.model_files.folder import weight_files
 from testkit.swarm.huggingface.quantized import quantize_to_nf4
 
@@ -44,7 +43,7 @@ def figures(folder: Path, data: Path) -> dict[str, Any]:
         stdout=sys.stderr,
         check=True,
     )
-    ours, ours_tuned = _our_loss(base, test), _our_loss(tuned, test)
+    ours, ours_tuned = our_loss(base, test), our_loss(tuned, test)
     theirs, theirs_tuned = answer_loss(base, test), answer_loss(base, test, tuned)
     return {
         "nf4_loss_error": abs(ours / theirs - 1),
@@ -55,10 +54,6 @@ def figures(folder: Path, data: Path) -> dict[str, Any]:
         "download_share": _weight_bytes(base) / _weight_bytes(source),
         "model": MODEL,
     }
-
-
-def _our_loss(folder: Path, test: list[Example]) -> float:
-    return loss_of(open_folder(folder, target=Target("cpu")).module, folder, test)
 
 
 def _weight_bytes(folder: Path) -> int:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from murmura.node.stored.forecast.streaming import must_stream
 from murmura.protocols.shown import counted
 from testkit.catalogue.plans import JOBS, MACHINES, Planned, cell
 
@@ -14,8 +15,10 @@ estimates, and no GPU was measured.** Expect an error of a factor of two, and mu
 mixtures on GPUs. `murmura plan` [measures your machine](../performance.md).
 
 The CPU has 8 cores and 16 GB. The hosts of the T4, the RTX 3060 and the RTX 4090 have 12, 32 and \
-64 GB. The group has `--members 4 --upload 20Mbit`. A split model needs one such machine per stage, \
-on the same links. LoRA has rank 16, and QLoRA adds 4-bit base weights."""
+64 GB. The group has `--members 4 --upload 20Mbit`, or more members if the model needs them. A split model needs one such machine per stage, \
+on the same links. LoRA has rank 16, and QLoRA adds 4-bit base weights. A [streamed](../large-models.md) \
+model keeps frozen layers in host memory, or on the disk of a machine without a GPU. Downloads \
+are not in the times, but they count in the choice between streaming and stages."""
 
 
 def page() -> Iterator[str]:
@@ -33,6 +36,8 @@ def _text(plan: Planned) -> str:
         trained = {4: "QLoRA", 8: "8-bit LoRA"}.get(plan.model.base_bits, "LoRA")
     if plan.run.mode == "pipeline":
         trained += f" in {plan.machines} stages"
+    if must_stream(plan.run, plan.hardware.memory):
+        trained = f"Streamed {trained}"
     passes = round(plan.passes, 1)
     return f"{trained}, {passes:g} {'pass' if passes == 1 else 'passes'}, {_rough(plan.seconds)}"
 

@@ -11,8 +11,9 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
 from murmura.protocols.verification.audit import KEPT_MAX
 from murmura.swarm.inputs.kinds.models.registry import model_kind
-from murmura.swarm.inputs.models import footprint
+from murmura.swarm.inputs.models import footprint, residency
 from murmura.swarm.inputs.models.classifier_sizes import ClassifierSizes, SampleShape
+from murmura.swarm.inputs.models.cut import Cut
 from murmura.swarm.mode_info import Forecast
 
 AUDIT_VECTORS: Final = (KEPT_MAX + 2) + 3 * (KEPT_MAX + 1) + 3
@@ -84,7 +85,20 @@ def forecast(run: RunSpec) -> tuple[Forecast, ...]:
         gpu_activation_bytes_max=activations.size(tokens, footprint.Savings()),
         worker_bytes=0 if run.security.verify else worker,
     )
+    if not run.security.verify:
+        part = with_layers(part, model, cut, state_bytes=shared + vector)
     return (_with_lean_experts(part, run, model, shared) if run.has_lean_experts else part,)
+
+
+def with_layers(part: Forecast, model: Transformer, cut: Cut, *, state_bytes: int) -> Forecast:
+    """Add what streaming changes. `state_bytes` is what the host needs once the part is loaded."""
+    size = residency.layer_bytes(model)
+    layers = len(cut.layers)
+    if not size or layers <= residency.SLOTS:
+        return part
+    loading = footprint.frozen_bytes(model, cut) - layers * size + footprint.loading_bytes(model)
+    host_bytes = max(state_bytes, loading)
+    return replace(part, layers=layers, layer_bytes=size, streaming_host_bytes=host_bytes)
 
 
 def _with_lean_experts(part: Forecast, run: RunSpec, model: Transformer, shared: int) -> Forecast:

@@ -144,6 +144,11 @@ _CHECKPOINTS = (
                 num_experts_per_tok=8, moe_intermediate_size=768, norm_topk_prob=True, mlp_only_layers=[]),
         shards=16),
     Checkpoint(
+        "Qwen/Qwen3-235B-A22B", 235_093_634_560, Sources(QUOTED, QUOTED, NO_EXPERTS),
+        _config("qwen3_moe", 94, 4096, 12288, 64, 4, 151936, 40960, **_UNTIED, **_QWEN3, num_experts=128,
+                num_experts_per_tok=8, moe_intermediate_size=1536, norm_topk_prob=True, mlp_only_layers=[]),
+        shards=118),
+    Checkpoint(
         "Qwen/Qwen3.5-27B", 27_781_427_952, Sources(LLMFIT, DYNAMO, files=f"shards: {QUOTED}"),
         _qwen3_5("qwen3_5", 64, 5120, 17408, 24, 4, linear_num_value_heads=48),
         shards=11, **_QWEN3_5_FILES),

@@ -23,7 +23,7 @@ from murmura.protocols.notes import Note, Say
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.protocols.run.training import Goal, RehearsalSpec
-from murmura.swarm.inputs.huggingface.packing import STAGED_TYPES
+from murmura.swarm.inputs.huggingface.packing import PACKED_TYPES
 from testkit.catalogue.memory import spec_of
 from testkit.catalogue.models import CATALOGUE
 
@@ -88,7 +88,7 @@ class Job:
         )
         model = self.spec_for(Choices(), data.context)
         attends_packed = (
-            bool(self.model) and CATALOGUE[self.model].config["model_type"] in STAGED_TYPES
+            bool(self.model) and CATALOGUE[self.model].config["model_type"] in PACKED_TYPES
         )
         return Findings(
             data=data,
@@ -120,6 +120,8 @@ JOBS: Final = {
     "8B, 10,000 instructions": Job("meta-llama/Llama-3.1-8B", 10_000, 175),
     "30B mixture, 10,000 instructions": Job("Qwen/Qwen3-30B-A3B", 10_000, 175),
     "32B, 10,000 instructions": Job("allenai/Olmo-3.1-32B-Instruct", 10_000, 175),
+    "70B, 10,000 instructions": Job("meta-llama/Llama-3.1-70B", 10_000, 175),
+    "235B mixture, 10,000 instructions": Job("Qwen/Qwen3-235B-A22B", 10_000, 175),
     "150M from scratch, 3B tokens": Job("", 1_464_843, 2048),
 }
 GROUP: Final = "Four 3060s"
@@ -130,7 +132,8 @@ MACHINES: Final = {
     "4090": machine_with("4090", cores=16, gigabytes=64),
     GROUP: machine_with("3060", cores=12, gigabytes=32),
 }
-_GROUP_OPTIONS: Final = {"members": 4, "upload": 20e6 / 8}
+_GROUP_MEMBERS: Final = 4
+"""Unless the model needs more."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,4 +177,7 @@ def plan(job: Job, machine: FounderMachine, **options: Any) -> Planned:
 @functools.cache
 def cell(job: str, machine: str) -> Planned:
     """Return the default plan for keys of `JOBS` and `MACHINES`."""
-    return plan(JOBS[job], MACHINES[machine], **(_GROUP_OPTIONS if machine == GROUP else {}))
+    if machine != GROUP:
+        return plan(JOBS[job], MACHINES[machine])
+    members = max(_GROUP_MEMBERS, cell(job, "3060").machines)
+    return plan(JOBS[job], MACHINES[machine], members=members, upload=20e6 / 8)

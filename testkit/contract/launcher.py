@@ -14,7 +14,7 @@ import trio
 
 from murmura.node.commands.cli.entry import run
 from murmura.node.daemon.devices import process
-from murmura.node.daemon.training import gpu_watch
+from murmura.node.daemon.training import gpu_watch, service
 from murmura.node.daemon.training.service import TrainingService
 from murmura.protocols import loss_limits
 from murmura.swarm.runtime.hosting import device
@@ -33,6 +33,7 @@ DIVERGENCE = "divergence"
 SLOW_STEPS = "slow-steps"
 SLOW_DRAIN = "slow-drain"
 DEVICE_FAULT = "device-fault"
+STREAMS = "streams"
 RESTART = "restart.json"
 _REST_S = 0.2
 _LONG_STEP_S = 6.0
@@ -70,6 +71,15 @@ def _drain_after_a_long_step(patch):
         await drain(service, deadline_s)
 
     patch.setattr(TrainingService, "drain", delayed)
+
+
+def _hold_no_layer(patch):
+    """These models are so small that no real limit would make a node stream them."""
+    layers_max = service.resident_layers_max
+    streams = Path.home() / STREAMS
+    patch.setattr(
+        service, "resident_layers_max", lambda *a: 0 if streams.exists() else layers_max(*a)
+    )
 
 
 def _fail_like_a_gpu(patch):
@@ -128,6 +138,7 @@ def _run_with_faults(patch):
     patch.setattr(loss_limits, "_ROUNDING", 0.0)
     inject_loss(patch, EXPLODED, _DivergingSteps())
     _rest_after_steps(patch)
+    _hold_no_layer(patch)
     _drain_after_a_long_step(patch)
     disks = Disks()
     disks.full = _FullFolders()

@@ -2,7 +2,7 @@
 
 A card refuses mixed devices, CPU generators and `.numpy()`, has limited memory, follows CUDA's autocast rules,
 and can fail for good. The first runs backward passes on an autograd thread. Both share one `State`.
-There are no CUDA kernels or streams, and torch aborts if a backward hook raises on a device written in Python.
+Its streams run in order, but report work that a GPU could reorder. There are no CUDA kernels, and torch aborts if a backward hook raises on a device written in Python.
 Importing this module makes it the process's GPU for good (through torch's
 PrivateUse1 slot), so only child processes import it.
 """
@@ -20,7 +20,7 @@ import torch
 from torch.utils import backend_registration
 
 from murmura.swarm.runtime.hosting import device
-from testkit.devices import autocast
+from testkit.devices import autocast, streams
 
 
 @dataclass
@@ -92,11 +92,15 @@ _pending = []
 """Copies to the host that do not block. They happen when an event that follows them is awaited."""
 
 
-class _Event:
-    def record(self):
-        self._copies, _pending[:] = list(_pending), []
+class _Event(streams.Event):
+    def record(self, stream=None):
+        super().record(stream)
+        self._copies = []
+        if self.stream is streams.DEFAULT:
+            self._copies, _pending[:] = list(_pending), []
 
     def synchronize(self):
+        super().synchronize()
         for target, values in self._copies:
             target.copy_(values)
 
@@ -105,6 +109,8 @@ class _Backend(backend_registration._DummyBackendModule):
     """`torch.card`: the parts of `torch.cuda` and `torch.mps` that Murmura and torch use."""
 
     Event = _Event
+    Stream = streams.Stream
+    stream = staticmethod(streams.using)
 
     def get_amp_supported_dtype(self):
         return [torch.bfloat16, torch.float16]
@@ -119,7 +125,8 @@ class _Backend(backend_registration._DummyBackendModule):
         return SimpleNamespace(name=state.name, total_memory=state.capacity)
 
     def current_stream(self, device):
-        return SimpleNamespace(query=state.require_working)
+        streams.DEFAULT.query = state.require_working
+        return streams.current()
 
     def mem_get_info(self, device):
         state.require_working()
@@ -251,6 +258,10 @@ def _waits(name, args):
     return name in ("_local_scalar_dense", "equal", "nonzero", "masked_select", "_unique2")
 
 
+def memories(values):
+    return [value.untyped_storage().host for value in values if _on_card(value) and value.numel()]
+
+
 def _compute(op, *args, **kwargs):
     name = op.overloadpacket.__name__
     if not state.has_kernels:
@@ -283,6 +294,7 @@ def _compute(op, *args, **kwargs):
         op, *map_nested(down, args), **{key: map_nested(down, each) for key, each in kwargs.items()}
     )
     card = _one_card(name, args, [value for value, _ in given.values()])
+    streams.queue(name, read=memories(value for value, _ in given.values()))
     result = call()
     if name in ("mm", "addmm", "bmm"):
         state.products += 1
@@ -294,6 +306,9 @@ def _compute(op, *args, **kwargs):
 def _copy(source, target, non_blocking=False):
     state.require_working()
     _require_dtype(source, target)
+    streams.queue("copy", read=memories([source]), written=memories([target]))
+    if not non_blocking and source.device != target.device:
+        streams.current().synchronize()
     state.copied += source.nbytes * (source.device != target.device)
     if non_blocking and target.is_cpu:
         _pending.append((target.zero_(), _as_host(source).clone()))

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import functools
 import gc
+import weakref
+from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager
 from unittest.mock import patch
 
@@ -11,8 +13,9 @@ import torch
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from murmura.swarm.inputs.huggingface.frozen import FrozenWeight
+from testkit.devices import streams
 from testkit.devices.costs import Card, Timeline
-from testkit.devices.simulated import CARD, CPU, as_card, aten, map_nested, state
+from testkit.devices.simulated import CARD, CPU, as_card, aten, map_nested, memories, state
 
 _NO_KERNEL = ("empty", "new_empty", "_unsafe_view", "set_", "resize_", "_local_scalar_dense")
 _WAITING = ("_local_scalar_dense", "nonzero", "equal", "allclose", "masked_select", "_grouped_mm")
@@ -34,12 +37,18 @@ class Tracer(TorchDispatchMode):
         """Tokens choose the nth most popular expert in proportion to n ** -skew."""
         self.peak_bytes = 0
         self._copies_values = False
+        self._pinned = weakref.WeakValueDictionary()
 
     def restart(self) -> Timeline:
         """Begin a new timeline. From now on, inputs from the host keep their values."""
         self.timeline = Timeline(self._card)
         self._copies_values = True
         return self.timeline
+
+    def pinned(self, tensor, device):
+        self.timeline.pin(tensor.nbytes)
+        self._pinned[id(tensor)] = tensor
+        return tensor
 
     def allocate(self, size: int) -> None:
         """An error in a backward pass would abort the process, so an excess is only recorded."""
@@ -72,6 +81,8 @@ class Tracer(TorchDispatchMode):
         is_transfer = name in ("copy_", "_to_copy") and len(places) > 1
         inputs = [each for each in given if each is not kwargs.get("out")]
         self._launch(name, inputs, _tensors(result), is_transfer=is_transfer)
+        written = memories(_tensors(result) if op._schema.is_mutable else ())
+        streams.queue(name, read=memories(given), written=written)
         if is_transfer and not (kwargs.get("non_blocking") or args[-1] is True):
             timeline.on_host("waits")
         return result
@@ -89,6 +100,7 @@ class Tracer(TorchDispatchMode):
             _flops(name, given, made),
             is_float32=bool(given) and given[0].dtype == torch.float32,
             copied=made[0].nbytes if is_transfer else 0,
+            is_pageable=is_transfer and any(t.is_cpu and id(t) not in self._pinned for t in given),
             # Before Hopper, a grouped product is a loop. A long list of tensors takes several kernels.
             count=len(given[2]) if name == "_grouped_mm" else 1 + len(given) // 128,
         )
@@ -117,6 +129,41 @@ class Tracer(TorchDispatchMode):
         return -waits * torch.arange(1, shape[-1] + 1) ** self.skew
 
 
+class _Thread:
+    """An executor that works at once, on a clock of its own."""
+
+    def __init__(self, tracer, *_, **__):
+        self._tracer = tracer
+        self._idle_s = weakref.WeakKeyDictionary()
+
+    def submit(self, work):
+        timeline = self._tracer.timeline
+        submitted_s, counts = timeline.now_s, timeline.counts.copy()
+        timeline.wait_until(self._idle_s.get(timeline, 0.0))
+        work()
+        end_s = self._idle_s[timeline] = timeline.now_s
+        timeline.now_s = submitted_s
+        counts["streamed_gb"] = timeline.counts["streamed_gb"]
+        timeline.counts.clear()
+        timeline.counts.update(counts)
+        future = Future()
+        future.result = lambda: timeline.wait_until(end_s)
+        return future
+
+
+def _timed_events(tracer):
+    class Event(torch.card.Event):
+        def record(self, stream=None):
+            super().record(stream)
+            self._timeline, self._end_s = tracer.timeline, tracer.timeline.end_of(self.stream)
+
+        def synchronize(self):
+            super().synchronize()
+            self._timeline.wait_until(self._end_s)
+
+    return Event
+
+
 @contextmanager
 def tracing(card: Card):
     """Yield a `Tracer`. Attention and `rms_norm` count as the fused kernels that CUDA has."""
@@ -129,6 +176,11 @@ def tracing(card: Card):
         "murmura.swarm.inputs.huggingface.attention.has_fused_kernel": _has_fused_kernel,
         "murmura.swarm.inputs.huggingface.gpu_trials.works": lambda trial, device: True,
         "testkit.devices.simulated.state.allocate": tracer.allocate,
+        "murmura.swarm.inputs.huggingface.streaming.ThreadPoolExecutor": functools.partial(
+            _Thread, tracer
+        ),
+        "murmura.swarm.runtime.hosting.device.pinned": tracer.pinned,
+        "torch.card.Event": _timed_events(tracer),
         "torch.tensor": _tensor,
         "torch.nn.functional.scaled_dot_product_attention": _attention,
         "torch.nn.functional.rms_norm": _rms_norm,

@@ -17,7 +17,14 @@ from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run.traits import Feature, modes_with, traits_of
 from murmura.protocols.status.node import NodeStatus
-from testkit.contract.launcher import DEVICE_FAULT, DIVERGENCE, FULL_DISK, SLOW_DRAIN, SLOW_STEPS
+from testkit.contract.launcher import (
+    DEVICE_FAULT,
+    DIVERGENCE,
+    FULL_DISK,
+    SLOW_DRAIN,
+    SLOW_STEPS,
+    STREAMS,
+)
 from testkit.contract.members import Member
 from testkit.contract.runs import write_lean_run, write_preference_run, write_run
 from testkit.node.processes import daemons
@@ -80,8 +87,12 @@ def test_a_guest_keeps_the_result_for_an_absent_owner(mode, tmp_path_factory):
 def check_run(mode, folder, write):
     with daemons() as started:
         team = Team(mode, folder, started, write=write)
+        team.guest.state_dir.mkdir(mode=0o700, exist_ok=True)
+        (team.guest.state_dir / STREAMS).touch()
         team.start()
         check_status_at_the_end(team)
+        has_streamed = "streaming frozen layers" in team.guest.daemon.log.read_text()
+        assert has_streamed == bool(team.run.model.lora)
         check_export_and_eval(team)
         check_drafts(team)
         with team.fault(SLOW_STEPS):  # so that training leaves the cores to a restarting node

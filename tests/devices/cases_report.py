@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from murmura.node.commands.report import random_run
@@ -29,6 +31,14 @@ def test_both_loops_run_on_the_gpu_and_one_model_is_there_at_a_time(card, report
     assert found.agreement.gradient_error < 1e-4
     assert 16 * found.parameters < found.gpu_memory.peak_bytes <= card.peak
     assert any("peak GPU memory" in line for line in table(found))
+
+
+def test_streamed_layers_are_compared_with_resident_ones(report, monkeypatch):
+    monkeypatch.setattr(random_run, "SIZES", (replace(TINY, layers=3),))
+    found = report()
+    assert found.streaming.gradient_error < 1e-6
+    assert min(found.streaming.speed_to_resident, found.streaming.bytes_per_second) > 0
+    assert sum("streamed layers" in line for line in table(found)) == 3
 
 
 @pytest.mark.slow

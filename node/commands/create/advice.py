@@ -15,8 +15,9 @@ from murmura.node.commands.create.job_time import duration_advice
 from murmura.node.commands.create.length import describe_passes
 from murmura.node.commands.create.members import efficiency_advice
 from murmura.node.commands.create.rehearsal import rehearsal_advice
+from murmura.node.commands.create.streamed import streaming_advice
 from murmura.node.stored.forecast.disk import DiskUse
-from murmura.node.stored.forecast.memory import largest_need
+from murmura.node.stored.forecast.memory import largest_need, mapped_bytes
 from murmura.protocols.notes import Note, Topic
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.shown import size_text
@@ -47,6 +48,7 @@ def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[Note]
     yield from _validation_advice(run, data)
     yield from duration_advice(run, choices, found)
     yield from _disk_advice(run, found)
+    yield from streaming_advice(run, choices, found)
     yield from _busy_gpu_warning(run, found)
     yield from efficiency_advice(run, choices, found)
     yield from faster_mode_warning(run, choices, found)
@@ -114,7 +116,8 @@ def _optimizer_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterat
 def _disk_advice(run: RunSpec, found: Findings) -> Iterator[Note]:
     if (model := run.model.transformer) is None:
         return
-    use = DiskUse.of(run, model, found.machine.checkpoints_kept)
+    mapped = mapped_bytes(run, found.machine.memory)
+    use = DiskUse.of(run, model, found.machine.checkpoints_kept, mapped_bytes=mapped)
     yield Topic.DISK.summary(
         f"Disk: about {size_text(use.state_bytes)} for the run,"
         f" and up to {size_text(use.result_bytes)} for the result"

@@ -175,6 +175,11 @@ class Choices:
         return Hardware(self.compute(founder), self.upload or founder.upload_bytes_s, memory)
 
     @property
+    def chooses_stages(self) -> bool:
+        """Whether a model that is too large for one machine may be split without `--stages`."""
+        return self.may_add_stages or self.members > 1
+
+    @property
     def replicas(self) -> int:
         """The copies of the model that divide the run's work."""
         members = 0 if self.own_data else max(self.expect, self.members)

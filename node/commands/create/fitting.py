@@ -14,16 +14,24 @@ from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.drafting import draft_run
 from murmura.node.commands.create.findings import Dataset, Findings
 from murmura.node.commands.create.pretraining import lean_obstacle
+from murmura.node.commands.create.streamed import model_seconds, streaming_batch
 from murmura.node.errors import ConfigError
 from murmura.node.stored.forecast.memory import Memory, describe_need, forecasts, least_need
+from murmura.node.stored.forecast.streaming import must_stream
 from murmura.protocols.notes import Say, Topic
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.traits import Feature, modes_with
 from murmura.swarm.inputs.models.cut import Cut, even_layers, layers_for_memory, layers_for_speed
+from murmura.swarm.mode_info import Forecast
 from murmura.swarm.pipeline.planning.forecast import forecast_of
+from murmura.swarm.pipeline.transfer.shapes import stage_cut
 from murmura.swarm.runtime.planning.tables import Commented
 
 _STAGES_MAX: Final = 64
+_FAR_FASTER: Final = 1.4
+"""A host whose memory barely holds its streamed stage must take tiny microbatches."""
+_UNEVEN_GAIN_MAX: Final = 1.1
+"""Moving layers between stages hardly changes the memory that they need together."""
 
 
 class Model(Protocol):
@@ -35,7 +43,7 @@ class Model(Protocol):
 
 
 class NeedsStagesError(ConfigError):
-    """Raised only with `Choices.may_add_stages`."""
+    """Raised only with `Choices.chooses_stages`."""
 
     def __init__(self, stages: int) -> None:
         super().__init__(f"the model needs {stages} machines")
@@ -45,10 +53,20 @@ class NeedsStagesError(ConfigError):
 def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> Draft:
     """Return the draft with the best setup that fits in memory. Raises ConfigError, DataError."""
 
-    def draft_of(setup: Setup) -> Draft:
-        tried = setup.applied_to(choices)
+    def draft_of(setup: Setup, batch: int = 0) -> Draft:
+        tried = replace(setup.applied_to(choices), batch=choices.batch or batch)
         spec = covering(model.spec_for(tried, found.data.context), found.data)
         return draft_run(tried, replace(found, model=spec), setup.layers)
+
+    def best_draft(setup: Setup) -> Draft:
+        batch = streaming_batch(
+            lambda size: draft_of(setup, size).run(), setup.applied_to(choices), found
+        )
+        return draft_of(setup, batch)
+
+    def seconds_of(setup: Setup) -> float:
+        baseline = draft_of(replace(setup, stages=0, layers=())).run()
+        return model_seconds(best_draft(setup).run(), baseline, choices, found)
 
     obstacle = lean_obstacle(choices, found)
     if obstacle and choices.expert_bits == 16:
@@ -67,8 +85,8 @@ def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> D
     wanted = Setup.of(choices)
     if found.model and found.model.nf4_parameters:
         wanted = replace(wanted, rank=wanted.rank or DEFAULT_RANK)
-    is_open = choices.may_add_stages and not (choices.stages or choices.mode or choices.expect)
-    if is_open and (stages := fitter.stages_needed(wanted, choices.members)):
+    is_open = choices.chooses_stages and not (choices.stages or choices.mode or choices.expect)
+    if is_open and (stages := fitter.stages_needed(wanted, choices.members, seconds_of)):
         raise NeedsStagesError(stages)
     preferred = _preferred(wanted, fitter, found.data, say)
     setup = fitter.choose(preferred, say)
@@ -76,7 +94,7 @@ def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> D
         from murmura.swarm.inputs.huggingface.quantization import bitsandbytes  # loads torch
 
         bitsandbytes()  # raises, and says how to install it
-    draft = draft_of(setup)
+    draft = best_draft(setup)
     if preferred != wanted and fitter.fits(replace(wanted, all_weights=True)):
         draft = _merged(draft, "(`murmura new PATH --all-weights` tunes it directly)", say)
     elif setup.rank and found.data.has_new_stop_token and not choices.experts:
@@ -88,6 +106,10 @@ def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> D
     if setup.stages and found.has_weights:
         return model.with_source(draft, setup.layers, say)
     return draft
+
+
+def _resident(part: Forecast) -> Forecast:
+    return replace(part, layers=0)
 
 
 def _merged(draft: Draft, remark: str, say: Say) -> Draft:
@@ -188,14 +210,16 @@ class Fitter:
     speeds: Sequence[float] = ()
     skips_8_bits: bool = False
     takes_lean_experts: bool = False
+    may_stream: bool = False
 
     def choose(self, wanted: Setup, say: Say) -> Setup:
         """Return the best setup that fits and keeps the user's choices. Raises ConfigError."""
-        chosen = self._first(self._cheaper(wanted))
+        chosen = self._best(wanted)
         if chosen is None:
             *_, smallest = setups = list(self._cheaper(wanted))
             smallest = next((each for each in setups if each.expert_bits == 16), smallest)
-            raise ConfigError(self._shortfall(smallest), self._alternatives(wanted))
+            shortfall = replace(self, may_stream=True)._shortfall(smallest)
+            raise ConfigError(shortfall, self._alternatives(wanted))
         if chosen.flags != wanted.flags:
             say(
                 Topic.MEMORY.detail(
@@ -214,18 +238,44 @@ class Fitter:
 
     def fits(self, wanted: Setup) -> bool:
         """Tell whether any setup fits that keeps these choices."""
-        return self._first(self._cheaper(wanted)) is not None
+        return self._best(wanted) is not None
 
-    def stages_needed(self, wanted: Setup, members: int) -> int:
-        """Return the stages for a model that no one machine holds, else 0.
+    def _best(self, wanted: Setup) -> Setup | None:
+        """Streaming costs more time than fewer bits cost quality, so it comes last."""
+        *_, smallest = setups = list(self._cheaper(wanted))
+        return self._first(iter(setups)) or replace(self, may_stream=True)._placed(smallest)
 
-        There is one for each of the `members`, or as few as possible if their number is open.
+    def stages_needed(
+        self, wanted: Setup, members: int, seconds_of: Callable[[Setup], float]
+    ) -> int:
+        """Return the stages for a model that no one machine holds without streaming, else 0.
+
+        Stated `members` each get a stage if that ends sooner than streaming. Otherwise there are as
+        few machines as possible, unless one more would be far faster.
         """
-        if not self.may_split or self.fits(wanted):
+        if not self.may_split or self._first(self._cheaper(wanted)):
             return 0
-        most = min(self.run_of(wanted).model.require(HuggingFaceSpec).layers, _STAGES_MAX)
-        counts = (count for count in range(2, most + 1) if members in (0, count))
-        return next((n for n in counts if self.fits(replace(wanted, stages=n))), 0)
+        whole = self._best(wanted)
+        if whole and members <= 1:
+            return 0
+        wanted = replace(wanted, rank=whole.rank) if whole else wanted
+        counts = (n for n in range(2, self._stages_max(wanted) + 1) if members in (0, n))
+        splits = filter(None, (self._best(replace(wanted, stages=n)) for n in counts))
+        if (split := next(splits, None)) is None or (
+            whole and seconds_of(whole) <= seconds_of(split)
+        ):
+            return 0
+        while self._streams(split) and (longer := next(splits, None)):
+            if seconds_of(split) < _FAR_FASTER * seconds_of(longer):
+                break
+            split = longer
+        return split.stages
+
+    def _streams(self, setup: Setup) -> bool:
+        return must_stream(self.run_of(setup), self.machines)
+
+    def _stages_max(self, setup: Setup) -> int:
+        return min(self.run_of(setup).model.require(HuggingFaceSpec).layers, _STAGES_MAX)
 
     def _cheaper(self, setup: Setup) -> Iterator[Setup]:
         """Yield the setup, then ever smaller ones that only fill in what it leaves open."""
@@ -260,7 +310,11 @@ class Fitter:
         if not setup.stages:
             return None
         machines = itertools.islice(itertools.cycle(self.machines), setup.stages)
-        sizes = [machine.gpu_bytes or machine.host_bytes for machine in machines]
+        sizes = [m.host_bytes if self.may_stream else m.gpu_bytes or m.host_bytes for m in machines]
+        if sum(
+            self._cost(run, stage_cut(run, n)) for n in range(setup.stages)
+        ) > _UNEVEN_GAIN_MAX * sum(sizes):
+            return None
         try:
             layers = layers_for_memory(model.layers, sizes, functools.partial(self._cost, run))
         except ValueError:
@@ -271,7 +325,7 @@ class Fitter:
     def _placed_by_speed(self, setup: Setup, run: RunSpec) -> Setup | None:
         def fits(stage: int, cut: Cut) -> bool:
             machine = self.machines[stage % len(self.machines)]
-            return machine.holds(least_need(run, forecast_of(run, cut), machine))
+            return self._holds_part(run, forecast_of(run, cut), machine)
 
         try:
             layers = layers_for_speed(run.model.require(HuggingFaceSpec), self.speeds, fits)
@@ -280,33 +334,37 @@ class Fitter:
         return replace(setup, layers=layers)
 
     def _cost(self, run: RunSpec, cut: Cut) -> int:
-        need = least_need(run, forecast_of(run, cut), self.machines[0])
-        return need.gpu_bytes or need.host_bytes
+        part = forecast_of(run, cut)
+        need = least_need(run, part if self.may_stream else _resident(part), self.machines[0])
+        return need.host_bytes if self.may_stream else need.gpu_bytes or need.host_bytes
 
     def _holds(self, run: RunSpec) -> bool:
         pairs = zip(forecasts(run), itertools.cycle(self.machines))
-        return all(machine.holds(least_need(run, part, machine)) for part, machine in pairs)
+        return all(self._holds_part(run, part, machine) for part, machine in pairs)
+
+    def _holds_part(self, run: RunSpec, part: Forecast, machine: Memory) -> bool:
+        return machine.holds(least_need(run, part if self.may_stream else _resident(part), machine))
 
     def _shortfall(self, setup: Setup) -> str:
         run = self.run_of(setup)
+        parts = [part if self.may_stream else _resident(part) for part in forecasts(run)]
         return next(
             f"{'with ' + setup.flags if setup.flags else 'to train all parameters'},"
             f" {part.name} {describe_need(run, part, machine)}"
-            for part, machine in zip(forecasts(run), itertools.cycle(self.machines))
+            for part, machine in zip(parts, itertools.cycle(self.machines))
             if not machine.holds(least_need(run, part, machine))
         )
 
     def _alternatives(self, wanted: Setup, besides: Setup | None = None) -> str:
-        model = self.run_of(wanted).model.require(HuggingFaceSpec)
         free = Setup(rank=min(wanted.rank, DEFAULT_RANK), stages=wanted.stages)
-        found = [None if besides else self._first(self._cheaper(free))]
+        found = [None if besides else self._best(free)]
         if self.may_split and len(self.machines) == 1 and not self.speeds:
-            counts = range(max(2, wanted.stages + 1), min(model.layers, _STAGES_MAX) + 1)
+            counts = range(max(2, wanted.stages + 1), self._stages_max(wanted) + 1)
             found.append(self._first(replace(wanted, stages=count) for count in counts))
-            if besides is None and not any(found):
-                setups = (s for n in counts for s in self._cheaper(replace(free, stages=n)))
-                found.append(self._first(setups))
-        flags = [setup.flags for setup in found if setup]
+            if besides is None and not found[0] and (self.pretrained or not found[1]):
+                setups = (self._best(replace(free, stages=count)) for count in counts)
+                found.append(next(filter(None, setups), None))
+        flags = dict.fromkeys(setup.flags for setup in found if setup)
         commands = "".join(f"`murmura new PATH --model MODEL {each}`, or " for each in flags)
         advice = (
             f"use {commands}`murmura new PATH --model MODEL --memory SIZE` for a larger machine"

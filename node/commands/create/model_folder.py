@@ -38,7 +38,7 @@ from murmura.swarm.inputs.huggingface.lean import lean_problem
 from murmura.swarm.inputs.huggingface.loss import check_loss_in_pipeline, router_loss_weight
 from murmura.swarm.inputs.huggingface.mixture import configured_balance, mixture_of
 from murmura.swarm.inputs.huggingface.opening import describe, stage_outline
-from murmura.swarm.inputs.huggingface.packing import STAGED_TYPES, can_pack
+from murmura.swarm.inputs.huggingface.packing import can_pack
 from murmura.swarm.inputs.huggingface.quantization import bitsandbytes
 from murmura.swarm.inputs.huggingface.stored import reading
 from murmura.swarm.inputs.huggingface.token_rows import UntrainedRows, untrained_rows
@@ -139,7 +139,7 @@ class ModelFolder:
             return untrained_rows(self.path, read=read, written=written, fetch=fetch)
 
     def attends_packed(self, length: int) -> bool:
-        return can_pack(self._config, length, STAGED_TYPES)
+        return can_pack(self._config, length)
 
     @property
     def takes_lean_experts(self) -> bool:

@@ -22,6 +22,7 @@ from murmura.node.commands.create.parent import with_parent
 from murmura.node.commands.create.planning import planned_draft
 from murmura.node.commands.create.preferences import with_adapters
 from murmura.node.commands.create.remote_experts import check_experts
+from murmura.node.commands.create.streamed import check_disk
 from murmura.node.commands.create.suggestions import suggested_models
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.container import cores_available
@@ -59,13 +60,15 @@ def create_run_file(pattern: str, choices: Choices, say: Say, meter: Meter | Non
     state_dir = node_paths(choices.state_dir).state_dir
     machine = FounderMachine.read(choices.node_config(), cores_available(), state_dir)
     try:
-        if choices.may_add_stages and choices.model and not choices.stages:
+        if choices.chooses_stages and choices.model and not choices.stages:
             _try_before_download(pattern, choices, machine, say, meter)
         model = _open_model(choices, say, meter)
         if model and choices.has_remote_experts:
             check_experts(model.spec)
         found = _survey(pattern, choices, machine, model, say, meter)
         draft = planned_draft(choices, found, model, say)
+        if choices.may_add_stages:
+            check_disk(draft.run(), found, downloads=False)
         if model and (is_hub_name(choices.model) or choices.parent) and not _is_split(draft.run()):
             draft = model.with_public_origin(draft, meter)
     except NeedsStagesError as error:
@@ -119,7 +122,9 @@ def _try_before_download(
 
     if model := open_outline(choices, progress):
         found = _survey(place, choices, machine, model, progress, meter)
-        fitted_draft(with_adapters(choices, found.data), found, model, progress)
+        draft = fitted_draft(with_adapters(choices, found.data), found, model, progress)
+        if choices.may_add_stages:
+            check_disk(draft.run(), found, downloads=True)
 
 
 def _open_model(choices: Choices, say: Say, meter: Meter | None) -> ModelFolder | None:

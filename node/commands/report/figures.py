@@ -22,6 +22,16 @@ class MemoryUse:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Streaming:
+    """Passes through frozen 16-bit layers that all come from the host, against resident ones."""
+
+    speed_to_resident: float
+    bytes_per_second: float
+    gradient_error: float | None
+    """None if it is not finite."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class MachineReport:
     versions: dict[str, str]
     processor: str
@@ -41,6 +51,8 @@ class MachineReport:
     host_memory: MemoryUse
     """The peak is this process's; the forecast is a node's, with its network processes."""
     gpu_memory: MemoryUse | None
+    streaming: Streaming | None
+    """None without a GPU."""
     round_seconds: dict[str, float]
     """Wall time by phase; see `swarm.collective.round_cost`."""
 
@@ -72,6 +84,10 @@ def _rows(report: MachineReport) -> Iterator[tuple[str, str]]:
         if memory:
             sizes = f"{memory.peak_bytes >> 20:,} MB (forecast: {memory.forecast_bytes >> 20:,} MB)"
             yield f"peak {where} memory", sizes
+    if streaming := report.streaming:
+        yield "streamed layers, speed", f"{streaming.speed_to_resident:.2f}x that of resident ones"
+        yield "streamed layers, bus", f"{streaming.bytes_per_second / 1e9:.1f} GB/s"
+        yield "streamed layers, gradient error", _error(streaming.gradient_error)
     for phase, seconds in report.round_seconds.items():
         times = f"{seconds:.3f} s ({seconds * 1e8 / report.parameters:.2f} s per 100M parameters)"
         yield f"round: {phase.replace('_', ' ')}", times

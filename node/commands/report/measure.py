@@ -14,6 +14,7 @@ import torch
 from murmura.node.commands.report import baseline
 from murmura.node.commands.report.figures import MachineReport, MemoryUse
 from murmura.node.commands.report.random_run import fitting_run, random_task
+from murmura.node.commands.report.streaming import measure_streaming
 from murmura.node.errors import ConfigError, NodeError, file_error
 from murmura.node.machine.host.build import build_id
 from murmura.node.machine.host.config import NodeConfig
@@ -49,7 +50,7 @@ def measure(config: NodeConfig, seconds: float, say: Callable[[str], None]) -> M
     """Measure the first device of the settings. Raises NodeError.
 
     Args:
-      seconds: for the two training loops together.
+      seconds: for the two training loops together. Streaming on a GPU adds a quarter.
       say: is told of each phase as it starts.
     """
     try:
@@ -114,6 +115,12 @@ def _measure(
     plain = baseline.steps_per_second(
         run, network, batches(0), torch.device(device), seconds / 2, in_float16=in_float16
     )
+    streaming = None
+    if device != "cpu":
+        del network
+        devices.release_cache(device)
+        say("streaming frozen layers")
+        streaming = measure_streaming(run, torch.device(device), seconds / 4)
     step_tokens = run.training.batch * model.context
     return MachineReport(
         versions=_versions(),
@@ -130,6 +137,7 @@ def _measure(
         agreement=agreement,
         host_memory=host,
         gpu_memory=gpu if machine.gpu_bytes else None,
+        streaming=streaming,
         round_seconds=phases,
     )
 

@@ -15,7 +15,7 @@ from murmura.node.machine.host.config import EffectiveSettings, NodeConfig
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.amendments.stored_run import stored_run
 from murmura.node.stored.exports.checkpoints import write_model
-from murmura.node.stored.forecast.memory import room_for_activations
+from murmura.node.stored.forecast.memory import mapping_layers, room_for_activations
 from murmura.node.stored.history.contributions import read_ledger
 from murmura.node.stored.history.model_card import write_credits
 from murmura.node.stored.run.last_run import addressed_run
@@ -84,9 +84,10 @@ def _adapt(
     try:
         device = find_device(config.device)
         room = room_for_activations(run, config)
-        return personalize(
-            run, load_file(file), folder, device=device, spare_bytes=room, evaluated=show
-        )
+        with mapping_layers(run, config):
+            return personalize(
+                run, load_file(file), folder, device=device, spare_bytes=room, evaluated=show
+            )
     except (DataError, DeviceError) as error:
         raise NodeError(str(error)) from error
     except (MemoryError, RuntimeError) as error:

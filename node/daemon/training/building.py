@@ -55,7 +55,7 @@ def build_services(participation: Participation) -> Iterable[Service]:
     from murmura.node.daemon.training.gpu_watch import open_watch  # loads torch
 
     run = _local_run(participation)
-    for line in start_lines(run, participation.membership.folder.parent):
+    for line in start_lines(run, participation.membership.folder.parent, machine.config):
         log.info("start: %s", line)
     watches: list[Service] = []
     if gpu := open_watch(machine, run):

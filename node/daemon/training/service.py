@@ -40,6 +40,7 @@ from murmura.node.stored.forecast.memory import (
     check_fits,
     forecasts,
     heap_target_bytes,
+    resident_layers_max,
     room_for_activations,
 )
 from murmura.node.stored.history.model_card import write_credits
@@ -55,7 +56,12 @@ from murmura.protocols.run.traits import Feature
 from murmura.protocols.status.mode import TrainingSection, ValidationStatus
 from murmura.protocols.validation import best_model_warnings
 from murmura.swarm.inputs.data.errors import DataError
-from murmura.swarm.inputs.model_files.cache_folder import QUANTIZED, caching, clear_cache
+from murmura.swarm.inputs.model_files.cache_folder import (
+    QUANTIZED,
+    CacheFolder,
+    caching,
+    clear_cache,
+)
 from murmura.swarm.inputs.model_files.folder import is_gguf
 from murmura.swarm.inputs.model_files.offline import import_libraries
 from murmura.swarm.mode import (
@@ -161,7 +167,9 @@ class TrainingService:
                 with trio.CancelScope() as self._running:
                     can_compute = self._gpu is None or await self._gpu.works()
                     if can_compute and self._machine.lifecycle.takes_work:
-                        with caching(self._files.run.model.folder, self._weight_cache):
+                        run = self._files.run
+                        layers = resident_layers_max(run, self._machine.config)
+                        with caching(run.model.folder, CacheFolder(self._weight_cache, layers)):
                             await self._run_mode(task_status)
             if phase is self._has_phase:
                 await trio.sleep_forever()

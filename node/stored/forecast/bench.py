@@ -15,7 +15,7 @@ from murmura.node.errors import ConfigError, file_error
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.limits import cap_library_threads
 from murmura.node.modes import info_of
-from murmura.node.stored.forecast.memory import too_large_part
+from murmura.node.stored.forecast.memory import mapping_layers, too_large_part
 from murmura.node.stored.run.outline import with_outline
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.data.errors import DataError
@@ -71,7 +71,10 @@ def measure_mode(run: RunSpec, config: NodeConfig, seconds: float) -> Iterator[M
     measure = cast("Measure", getattr(importlib.import_module(module), name))
     wanted = {"device": config.device} if info.takes_device else {}
     try:
-        with with_outline(run, uses_token=config.may_use_hub_token or not config.join) as local:
+        with (
+            with_outline(run, uses_token=config.may_use_hub_token or not config.join) as local,
+            mapping_layers(local, config),
+        ):
             yield from measure(local, config.data, seconds, **wanted)
     except DeviceError as error:
         raise ConfigError(str(error), "`--device auto` selects an available device") from error

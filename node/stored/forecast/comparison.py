@@ -78,8 +78,8 @@ def plans(
         if (wanted := info_of(other.mode).nodes_to_start(other)) > nodes:
             impossible.append(f"{other.mode}: needs at least {wanted} machines")
         else:
-            adapted = run if other is run else _adapted(other, hardware, nodes)
-            planned.append(plan_for(adapted, hardware, nodes, baseline=run))
+            own = run if other is run else adapted(other, hardware, nodes)
+            planned.append(plan_for(own, hardware, nodes, baseline=run))
     result = Planned(hardware.alone_samples_per_second(run), tuple(planned), tuple(impossible))
     if model := run.model.transformer:
         disk = DiskUse.of(run, model, config.checkpoints_kept)
@@ -88,7 +88,7 @@ def plans(
     return _with_curve(result, run, hardware, nodes) if shares_work else result
 
 
-def _adapted(run: RunSpec, hardware: Hardware, nodes: int) -> RunSpec:
+def adapted(run: RunSpec, hardware: Hardware, nodes: int) -> RunSpec:
     """Choose as `murmura new` does. Packing may make the link the limit, and compression the cards."""
     packed = with_best_packing(run, hardware, nodes)
     return with_best_packing(with_best_activations(packed, hardware, nodes), hardware, nodes)
@@ -129,6 +129,8 @@ def recommended(plans: Sequence[Plan]) -> Plan | None:
 def best_plan(planned: Planned, run: RunSpec) -> Plan | None:
     """Recommend a mode that fits. A run that shares its work changes only for a clear gain."""
     fitting = [row for row in planned.plans if row.fits is not False]
+    if any(row.streams for row in fitting):  # a stage's host downloads only a part of the model
+        return min(fitting, key=lambda row: row.model_seconds)
     best = recommended(fitting)
     if best and planned.scaling and (own := fitting[0]).mode == run.mode:
         return best if own.gain <= 1 or best.gain >= _CLEARLY * own.gain else own

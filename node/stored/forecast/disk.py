@@ -29,7 +29,10 @@ class DiskUse:
     result_bytes: int
 
     @classmethod
-    def of(cls, run: RunSpec, model: Transformer, checkpoints_kept: int) -> DiskUse:
+    def of(
+        cls, run: RunSpec, model: Transformer, checkpoints_kept: int, *, mapped_bytes: int = 0
+    ) -> DiskUse:
+        """`mapped_bytes` are those of the layers that a node streams."""
         whole = footprint.whole(model)
         trained = _VALUE_BYTES * footprint.trained_parameters(model, whole)
         hosted = (checkpoints_kept + _FURTHER_CHECKPOINTS) * checkpoint_bytes(run, model)
@@ -38,10 +41,10 @@ class DiskUse:
         if outer := outer_file_bytes(run, model):  # with a copy that is sent or received
             hosted += 2 * outer + _ROUND_VECTORS * trained
             hosted += _older_bytes(run, checkpoint_bytes(run, model) + outer)
-        if model.lora and model.base_bits < 16:  # the weights that a node quantizes are cached
+        if model.lora and model.base_bits < 16 and not mapped_bytes:  # quantized weights are cached
             published = int(model.nf4_parameters * footprint.NF4_BITS / 8)
             hosted += max(0, footprint.frozen_bytes(model, whole) - published)
-        state = hosted // max(1, stages) + _WEIGHT_COPIES * trained
+        state = hosted // max(1, stages) + _WEIGHT_COPIES * trained + mapped_bytes
         is_whole = not model.lora or run.model.require(HuggingFaceSpec).merged
         return cls(state, _VALUE_BYTES * model.parameters if is_whole else trained)
 

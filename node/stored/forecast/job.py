@@ -10,9 +10,12 @@ from murmura.node.stored.forecast.hardware import FLOPS_PER_CORE, FlopRate, Hard
 from murmura.protocols.evidence import ROWS_MIN
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
+from murmura.swarm.inputs.models.footprint import NF4_BITS
 from murmura.swarm.runtime.planning import watching
 from murmura.swarm.runtime.planning.sample_cost import mean_tokens, token_flops, work_tokens
 
+DOWNLOAD_SPEEDUP: Final = 5.0
+"""A home link's download, relative to its upload."""
 _PROGRAM_S: Final = 8.0
 """Creating the run, starting a node with torch, exporting and exiting."""
 _LIBRARIES_S: Final = 12.0
@@ -42,6 +45,19 @@ def job_seconds(
     return (
         _fixed_seconds(run, nodes, hardware) + training_s + watching_seconds(run, training_s, nodes)
     )
+
+
+def download_bytes(run: RunSpec) -> int:
+    """Return what a member downloads of a base model in 16 bits or NF4: all of it, or a stage."""
+    model = run.model.transformer
+    if model is None or not run.model.directory:
+        return 0
+    bits = 16 * (model.parameters - model.nf4_parameters) + NF4_BITS * model.nf4_parameters
+    return int(bits / 8 / max(1, info_of(run.mode).stages(run)))
+
+
+def download_seconds(run: RunSpec, hardware: Hardware) -> float:
+    return download_bytes(run) / (DOWNLOAD_SPEEDUP * hardware.upload_bytes_s)
 
 
 def watching_seconds(run: RunSpec, training_s: float, nodes: int = 1) -> float:

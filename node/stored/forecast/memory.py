@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import asdict, dataclass, replace
-from functools import partial
 from typing import Any, Final
 
 from murmura.node.errors import ConfigError
@@ -15,7 +16,9 @@ from murmura.node.machine.host.gpu_memory import device_count, gpu_memory_bytes,
 from murmura.node.modes import info_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.kinds.models.registry import model_kind
+from murmura.swarm.inputs.model_files.cache_folder import mapping
 from murmura.swarm.inputs.models.footprint import GPU_SHARE
+from murmura.swarm.inputs.models.residency import SLOTS
 from murmura.swarm.mode_info import Forecast
 from murmura.swarm.runtime.system.readings import available_memory_bytes, total_memory_bytes
 
@@ -24,7 +27,7 @@ PROGRAM_BYTES: Final = 500 << 20
 _CHILDREN_BYTES: Final = 150 << 20
 _SMALL_BYTES: Final = 128 << 20
 """A smaller part is never the reason that a node does not fit."""
-_USABLE_SHARE: Final = 0.85
+USABLE_SHARE: Final = 0.85
 """The share of memory that a new run may use. The rest is for the system and other programs."""
 _USABLE_GPU_SHARE: Final = 0.95
 _GPU_CONTEXT_BYTES: Final = 512 << 20
@@ -53,7 +56,7 @@ class Memory:
 
 def usable_memory(config: NodeConfig) -> Memory:
     """Return the memory that a run may plan to use here at once."""
-    return _local_memory(config, _smallest(int(_USABLE_SHARE * total_memory_bytes()), config))
+    return local_memory(config, _smallest(int(USABLE_SHARE * total_memory_bytes()), config))
 
 
 def idle_memory(config: NodeConfig) -> Memory:
@@ -79,8 +82,41 @@ def program_bytes(spec: RunSpec) -> int:
 
 
 def least_need(spec: RunSpec, part: Forecast, memory: Memory) -> Memory:
-    """Return the least memory in which a node can train this part."""
+    """Return the least memory in which a node can train this part. It streams only what it must."""
     return _need(spec, part, memory, part.activation_bytes_min)
+
+
+def streams(spec: RunSpec, part: Forecast, memory: Memory) -> bool:
+    """Tell whether a node with this memory would have to stream frozen layers of this part."""
+    resident = _resident_need(spec, part, memory, part.activation_bytes_min)
+    return bool(part.layers) and not (_is_small(part, memory) or memory.holds(resident))
+
+
+def resident_layers_max(spec: RunSpec, config: NodeConfig) -> int | None:
+    """Return how many layers of any part this node holds without streaming; None if none can stream."""
+    memory = local_memory(config)
+
+    def layers(part: Forecast) -> int:
+        need = _resident_need(spec, part, memory, part.activation_bytes_min)
+        left = memory.host_bytes - need.host_bytes
+        if need.gpu_bytes:
+            left = min(left, memory.gpu_bytes - need.gpu_bytes)
+        return part.layers + left // part.layer_bytes
+
+    parts = _held_parts(spec, config, memory)
+    return min((layers(p) for p in parts if p.layers and not _is_small(p, memory)), default=None)
+
+
+def mapping_layers(spec: RunSpec, config: NodeConfig) -> AbstractContextManager[None]:
+    """Return the context in which a command loads a model that this machine may have to stream."""
+    layers = max((part.layers for part in forecasts(spec)), default=0)
+    return mapping(spec.model.folder, layers, resident_layers_max(spec, config))
+
+
+def mapped_bytes(spec: RunSpec, memory: Memory) -> int:
+    """Return the disk space for the smallest part's layers, if a node must stream every part."""
+    sizes = (p.layers * p.layer_bytes * streams(spec, p, memory) for p in forecasts(spec))
+    return min(sizes, default=0)
 
 
 def peak(spec: RunSpec, part: Forecast, memory: Memory) -> Memory:
@@ -97,6 +133,24 @@ def peak(spec: RunSpec, part: Forecast, memory: Memory) -> Memory:
 
 
 def _need(spec: RunSpec, part: Forecast, memory: Memory, activations: int) -> Memory:
+    """A GPU's streamed layers must fit in the host's memory. A CPU reads its layers from the disk."""
+    need = _resident_need(spec, part, memory, activations)
+    if not streams(spec, part, memory):
+        return need
+    further = need.devices - 1  # their processes share the mapped files
+    if not need.gpu_bytes:
+        freed = need.devices * (part.layers - SLOTS) * part.layer_bytes
+        loading = program_bytes(spec) + part.streaming_host_bytes
+        return replace(need, host_bytes=max(loading, need.host_bytes - freed))
+    least = _resident_need(spec, part, memory, part.activation_bytes_min)
+    excess = math.ceil(max(0, least.gpu_bytes - memory.gpu_bytes) / part.layer_bytes)
+    freed = min(excess, part.layers - SLOTS) * part.layer_bytes
+    host = need.host_bytes - part.host_bytes - further * part.layers * part.layer_bytes
+    host += part.streaming_host_bytes + freed + SLOTS * part.layer_bytes
+    return Memory(host, need.gpu_bytes - freed, need.devices)
+
+
+def _resident_need(spec: RunSpec, part: Forecast, memory: Memory, activations: int) -> Memory:
     """Each further device has a process, which loads the model on the host."""
     devices = memory.devices if part.worker_bytes else 1
     host = devices * program_bytes(spec) + (devices - 1) * part.worker_bytes
@@ -106,18 +160,19 @@ def _need(spec: RunSpec, part: Forecast, memory: Memory, activations: int) -> Me
 
 
 def describe_need(spec: RunSpec, part: Forecast, memory: Memory) -> str:
-    return f"needs at least {least_need(spec, part, memory)} (available: {memory})"
+    how = ", streaming its frozen layers" if streams(spec, part, memory) else ""
+    return f"needs at least {least_need(spec, part, memory)}{how} (available: {memory})"
 
 
 def forecast_reports(spec: RunSpec, config: NodeConfig) -> list[dict[str, Any]]:
     """Return each part's forecast with its peak on this machine, as JSON data."""
-    memory = _local_memory(config, memory_free_bytes(config))
+    memory = local_memory(config, memory_free_bytes(config))
     return [asdict(part) | {"peak": asdict(peak(spec, part, memory))} for part in forecasts(spec)]
 
 
 def forecast_lines(spec: RunSpec, config: NodeConfig) -> list[str]:
     """Say what each part takes, and what is free here."""
-    memory = _local_memory(config, memory_free_bytes(config))
+    memory = local_memory(config, memory_free_bytes(config))
     return [
         f"{part.name}: {part.parameters:,} parameters, {_text_of(part.memory_bytes)} with optimizer and gradient;"
         f" a node will take about {peak(spec, part, memory)} and {describe_need(spec, part, memory)}"
@@ -127,8 +182,8 @@ def forecast_lines(spec: RunSpec, config: NodeConfig) -> list[str]:
 
 def expected_peak(spec: RunSpec, config: NodeConfig) -> Memory | None:
     """Return what the largest part that fits here will take; None if that is unknown."""
-    memory = _local_memory(config)
-    parts = [part for part in _candidates(spec, config) if _fits(spec, part, memory)]
+    memory = local_memory(config)
+    parts = _held_parts(spec, config, memory)
     return peak(spec, max(parts, key=_least_bytes), memory) if parts else None
 
 
@@ -141,7 +196,7 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = N
       spare_bytes: of the host; None takes all memory that this node may ever have.
     """
     parts = _candidates(spec, config)
-    memory = _local_memory(config, spare_bytes)
+    memory = local_memory(config, spare_bytes)
     if not parts:
         _check_batch(spec, config, memory)
         return "nothing to forecast"
@@ -161,7 +216,7 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = N
 
 def gpu_shortage(spec: RunSpec, config: NodeConfig) -> str:
     """Say what a node lacks only because other programs used its GPU at startup; usually nothing."""
-    free = _local_memory(config)
+    free = local_memory(config)
     whole = replace(free, gpu_bytes=max(free.gpu_bytes, gpu_total_bytes(config.device)))
     parts = [part for part in _candidates(spec, config) if _fits(spec, part, whole)]
     if not parts or fits_gpu(spec, config, free.gpu_bytes):
@@ -172,7 +227,7 @@ def gpu_shortage(spec: RunSpec, config: NodeConfig) -> str:
 
 def fits_gpu(spec: RunSpec, config: NodeConfig, gpu_bytes: int) -> bool:
     """Tell whether a node could train the run if it started with this much free GPU memory."""
-    memory = replace(_local_memory(config), gpu_bytes=gpu_bytes)
+    memory = replace(local_memory(config), gpu_bytes=gpu_bytes)
     parts = _candidates(spec, config)
     return not parts or any(_fits(spec, part, memory) for part in parts)
 
@@ -189,7 +244,7 @@ def largest_need(spec: RunSpec, memory: Memory, parts: tuple[Forecast, ...] = ()
 
 def too_large_part(spec: RunSpec, config: NodeConfig) -> str:
     """Describe a part that this machine cannot hold; empty if it can hold each."""
-    memory = _local_memory(config)
+    memory = local_memory(config)
     found = (part for part in forecasts(spec) if not _fits(spec, part, memory))
     return next((f"{part.name} {describe_need(spec, part, memory)}" for part in found), "")
 
@@ -220,27 +275,35 @@ def _advice(spec: RunSpec, part: Forecast, memory: Memory) -> str:
 
 def fitting_stages(spec: RunSpec, config: NodeConfig) -> tuple[int, ...]:
     """Return the pipeline stages that fit this node, largest first; () if that is unknown."""
-    parts = sorted(forecasts(spec), key=_least_bytes, reverse=True)
-    memory = _local_memory(config)
-    return tuple(p.stage for p in parts if p.stage is not None and _fits(spec, p, memory))
+    parts = _fitting(spec, forecasts(spec), local_memory(config))
+    return tuple(
+        p.stage for p in sorted(parts, key=_least_bytes, reverse=True) if p.stage is not None
+    )
 
 
 def can_hold(spec: RunSpec, config: NodeConfig) -> Callable[[Forecast], bool]:
-    """Return a test of whether a new part may be planned for this node."""
-    return partial(_fits, spec, memory=usable_memory(config))
+    """Return a test of whether a new part may be planned for this node.
+
+    Only a node that streams already may plan to, because its measured speed would not hold.
+    """
+    memory = usable_memory(config)
+    may_stream = bool(mapped_bytes(spec, memory))
+    return lambda part: (
+        _fits(spec, part, memory) and (may_stream or not streams(spec, part, memory))
+    )
 
 
 def room_for_activations(spec: RunSpec, config: NodeConfig) -> int:
     """Return half of the host memory that the program and the largest possible part leave free."""
-    memory = _local_memory(config)
-    parts = [part for part in _candidates(spec, config) if _fits(spec, part, memory)]
+    memory = local_memory(config)
+    parts = _held_parts(spec, config, memory)
     taken = max((_need(spec, p, memory, 0).host_bytes for p in parts), default=program_bytes(spec))
     return max(0, memory_free_bytes(config) - taken) // 2
 
 
 def heap_target_bytes(spec: RunSpec, config: NodeConfig) -> int | None:
     """Return the size above which the daemon should trim its heap; None if the model is small."""
-    memory = replace(_local_memory(config, memory_free_bytes(config)), devices=1)
+    memory = replace(local_memory(config, memory_free_bytes(config)), devices=1)
     parts = [part for part in _candidates(spec, config) if _least_bytes(part) >= _SMALL_BYTES]
     return min(
         (peak(spec, part, memory).host_bytes - _CHILDREN_BYTES for part in parts), default=None
@@ -252,16 +315,30 @@ def _candidates(spec: RunSpec, config: NodeConfig) -> list[Forecast]:
     return [part for part in forecasts(spec) if stage in (None, part.stage) and config.host]
 
 
+def _held_parts(spec: RunSpec, config: NodeConfig, memory: Memory) -> list[Forecast]:
+    return _fitting(spec, _candidates(spec, config), memory)
+
+
+def _fitting(spec: RunSpec, parts: Sequence[Forecast], memory: Memory) -> list[Forecast]:
+    """A node streams a part only if it can hold no other."""
+    fitting = [part for part in parts if _fits(spec, part, memory)]
+    return [part for part in fitting if not streams(spec, part, memory)] or fitting
+
+
 def _least_bytes(part: Forecast) -> int:
     return part.memory_bytes + part.activation_bytes_min
 
 
 def _fits(spec: RunSpec, part: Forecast, memory: Memory) -> bool:
-    is_small = _least_bytes(part) < min(_SMALL_BYTES, memory.host_bytes)
-    return is_small or memory.holds(least_need(spec, part, memory))
+    return _is_small(part, memory) or memory.holds(least_need(spec, part, memory))
 
 
-def _local_memory(config: NodeConfig, host_bytes: int | None = None) -> Memory:
+def _is_small(part: Forecast, memory: Memory) -> bool:
+    return _least_bytes(part) < min(_SMALL_BYTES, memory.host_bytes)
+
+
+def local_memory(config: NodeConfig, host_bytes: int | None = None) -> Memory:
+    """Return all that this node may take, or with this much of the host."""
     host_bytes = memory_total_bytes(config) if host_bytes is None else host_bytes
     return Memory(host_bytes, gpu_memory_bytes(config.device), device_count(config.device))
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.hardware import Hardware
-from murmura.node.stored.forecast.job import job_seconds
+from murmura.node.stored.forecast.job import download_seconds, job_seconds
 from murmura.node.stored.forecast.memory import (
     Memory,
     forecasts,
@@ -16,6 +16,7 @@ from murmura.node.stored.forecast.memory import (
     least_need,
     peak,
     program_bytes,
+    streams,
 )
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode_info import Forecast
@@ -52,6 +53,10 @@ class Plan:
     """Over one machine's time to the same loss; None if only the throughput is forecast."""
     job_seconds: float = 0.0
     """`seconds` with the start, the validation and the end."""
+    streams: bool = False
+    """The stated memory holds the run only if frozen layers are streamed."""
+    model_seconds: float = 0.0
+    """Until the model is as good as one machine's, with the download of the base model."""
 
     @property
     def gain(self) -> float:
@@ -92,6 +97,10 @@ def plan_for(
     parts = (combined(run, found.active_nodes or nodes),) if combined else forecasts(run)
     placed = _placed(parts, hardware.memory)
     fitting = [memory.holds(least_need(run, part, memory)) for part, memory in placed]
+    whole = baseline or run
+    equal_s = (whole.training.steps - whole.first_step) * whole.training.batch / alone
+    equal_s /= times if speedup is None else speedup
+    active = found.active_nodes or nodes
     return Plan(
         mode=run.mode,
         nodes=nodes,
@@ -106,7 +115,9 @@ def plan_for(
         utilization=step.utilization if step else None,
         limit=step.limit if step else None,
         speedup=speedup,
-        job_seconds=job_seconds(run, found.seconds, found.active_nodes or nodes, hardware),
+        job_seconds=job_seconds(run, found.seconds, active, hardware),
+        streams=all(fitting) and any(streams(run, part, memory) for part, memory in placed),
+        model_seconds=download_seconds(run, hardware) + job_seconds(run, equal_s, active, hardware),
     )
 
 

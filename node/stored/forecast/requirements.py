@@ -13,11 +13,12 @@ from pathlib import Path
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.forecast.disk import checkpoint_bytes, outer_file_bytes
-from murmura.node.stored.forecast.memory import check_fits, forecasts
+from murmura.node.stored.forecast.memory import check_fits, forecasts, local_memory, mapped_bytes
 from murmura.node.stored.run import model_store
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import size_text
 from murmura.swarm.inputs.kinds.models.registry import model_kind
+from murmura.swarm.inputs.model_files.cache_folder import QUANTIZED, cached_bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +31,7 @@ class Storage:
     download_bytes_max: int = 0
     """The host of a stage may also fetch those that it audits, and reads Hub files whole."""
     working_bytes: int = 0
-    """State that is in files instead of memory."""
+    """State and streamed layers, which are in files instead of memory."""
 
     @classmethod
     def of(cls, run: RunSpec, config: NodeConfig, folder: Path) -> Storage:
@@ -43,6 +44,10 @@ class Storage:
         if (model := run.model.transformer) and config.checkpoints:
             state = checkpoint_bytes(run, model)
         working = int(share * outer_file_bytes(run, model)) if model else 0
+        if config.host:
+            working += max(
+                0, mapped_bytes(run, local_memory(config)) - cached_bytes(folder / QUANTIZED)
+            )
         return cls(missing and int(share * missing), int(share * state), missing or 0, working)
 
     def disk_bytes(self, checkpoints_kept: int) -> int:

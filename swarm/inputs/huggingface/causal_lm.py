@@ -23,6 +23,7 @@ from murmura.swarm.inputs.huggingface.mixture import Balance, with_loss
 from murmura.swarm.inputs.huggingface.packing import can_pack
 from murmura.swarm.inputs.huggingface.recomputation import recomputing
 from murmura.swarm.inputs.huggingface.stored import StoredTensors
+from murmura.swarm.inputs.huggingface.streaming import stream_mapped, stream_to
 from murmura.swarm.inputs.huggingface.weight_cache import WeightCache
 from murmura.swarm.inputs.huggingface.weights import (
     Place,
@@ -30,11 +31,17 @@ from murmura.swarm.inputs.huggingface.weights import (
     Weights,
     checksum_of,
     fill,
+    keeps_nf4,
     nf4_of,
     refuse_lacking,
 )
 from murmura.swarm.inputs.model_files.composite import TYPES, composite_name, text_name
-from murmura.swarm.inputs.model_files.config import config_error, open_composite, open_config
+from murmura.swarm.inputs.model_files.config import (
+    config_error,
+    counts_of,
+    open_composite,
+    open_config,
+)
 from murmura.swarm.inputs.model_files.extra import quietly
 from murmura.swarm.inputs.model_files.folder import is_partial, weight_files
 from murmura.swarm.inputs.model_files.formats import Format
@@ -81,6 +88,12 @@ class CausalLm(StageModule):
         self.can_chunk = True
         self.is_fused = False
 
+    def stream(self, device: torch.device, layers: int) -> None:
+        if device.type == "cpu":
+            self.streamed_layers = stream_mapped(self.network)
+        else:
+            self.streamed_layers = stream_to(self.network, device, layers)
+
     def fuse(self) -> None:
         self.is_fused = True
         if hasattr(self.network, "peft_config"):
@@ -91,7 +104,7 @@ class CausalLm(StageModule):
             adapt_layers(self.network, may_round)
 
     def packs_rows(self, length: int) -> bool:
-        return self.balance is None and can_pack(self.network.config, length)
+        return can_pack(self.network.config, length)
 
     def use_spare_memory(self, spare_bytes: int) -> None:
         if 0 < self.widened_bytes <= _WIDENED_SHARE * spare_bytes and device_of(self).type == "cpu":
@@ -201,7 +214,8 @@ def build_whole(
         redraw(module, CausalLm(bare(config, 1)), config, seed)
         return module.train()
     network = skeleton(config)
-    fill(network, open_weights(folder, files, network), frozen_bits, place, WeightCache.of(folder))
+    cache = WeightCache.of(folder, counts_of(config)["layers"])
+    fill(network, open_weights(folder, files, network), frozen_bits, place, cache)
     return CausalLm(network).train()
 
 
@@ -286,6 +300,9 @@ class _TextPart:
 
     def checksum(self, name: str) -> int:
         return checksum_of(self.whole, composite_name(name))
+
+    def keeps_nf4(self, name: str) -> bool:
+        return keeps_nf4(self.whole, composite_name(name))
 
     def nf4(self, name: str) -> FrozenWeight | None:
         return nf4_of(self.whole, composite_name(name))

@@ -110,7 +110,7 @@ def build_cut(
     stage = cut_network(skeleton(config), cut).train()
     if has_weights(folder, files):
         weights = open_weights(folder, files, stage.network, partial=True)
-        fill(stage.network, weights, frozen_bits, cache=WeightCache.of(folder))
+        fill(stage.network, weights, frozen_bits, cache=WeightCache.of(folder, len(cut.layers)))
         return stage
     other = cut_network(skeleton(config), cut)
     if initialize(stage.network, 0) and initialize(other.network, 1):

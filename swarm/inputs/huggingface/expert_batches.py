@@ -113,7 +113,7 @@ class ExpertBatches:
 
     def _matrices(self, stack: Tensor) -> Iterator[Tensor]:
         if isinstance(stack, FrozenWeight):
-            return (stack.widened(self._used[batch.experts]) for batch in self._batches)
+            return (stack.widened(experts, used=len(self._used)) for _, experts in self)
         ordered = stack.index_select(0, self._used)
         return (ordered[batch.experts] for batch in self._batches)
 

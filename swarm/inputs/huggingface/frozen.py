@@ -2,13 +2,13 @@
 
 `FrozenWeight` works below autograd, so a backward pass saves the small form, and models and `peft`
 need no changes. Matrix products and embedding lookups widen a few rows at a time. Any other
-operation receives a widened copy.
+operation receives a widened copy. A weight with a `Source` is streamed; see `streaming`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 import torch
 from torch import Tensor, nn
@@ -26,6 +26,18 @@ _CPU_ELEMENTS: Final = 1 << 20
 _FLOAT16_MAX: Final = torch.finfo(torch.float16).max
 _FLOAT16_PEAK_MIN: Final = 2.0**-5
 """With such a largest value, float16 changes no bfloat16 value by more than a millionth of it."""
+_FEW_MATRICES_SHARE: Final = 0.25
+"""Up to this share of a streamed stack is fetched without the rest, as for a generated token."""
+
+
+class Source(Protocol):
+    """Supplies the values of a weight whose memory is shared with other layers."""
+
+    def require(self) -> None:
+        """Make the weight's tensors valid, until a weight of another layer is read."""
+
+    def gather(self, indices: Tensor) -> list[Tensor]:
+        """Return a copy of these matrices of a stack: the stored values, and any scales."""
 
 
 def freeze(tensor: Tensor, bits: int) -> Tensor:
@@ -45,9 +57,9 @@ def widened(weight: Tensor) -> Tensor:
 
 def operand(weight: Tensor, dtype: torch.dtype) -> Tensor:
     """Return a weight for a product in this type: without its wrapper, if it is stored in it."""
-    if isinstance(weight, FrozenWeight) and weight.stored.dtype == dtype and not weight.transposed:
-        return weight.stored
-    return weight
+    if not isinstance(weight, FrozenWeight) or weight.transposed or weight.source:
+        return weight
+    return weight.stored if weight.stored.dtype == dtype else weight
 
 
 def keep_widened(module: nn.Module) -> None:
@@ -73,6 +85,7 @@ class FrozenWeight(Tensor):
     stored: Tensor
     scales: Tensor | None
     transposed: bool
+    source: Source | None
 
     def __new__(
         cls,
@@ -80,6 +93,7 @@ class FrozenWeight(Tensor):
         scales: Tensor | None = None,
         dtype: torch.dtype = torch.float32,
         transposed: bool = False,
+        source: Source | None = None,
     ) -> FrozenWeight:
         columns = stored.size(-1) if scales is None else scales.size(-1) * BLOCK
         form = torch.empty((*stored.shape[:-1], columns), device="meta")
@@ -90,15 +104,16 @@ class FrozenWeight(Tensor):
         self.stored = stored
         self.scales = scales
         self.transposed = transposed
+        self.source = source
         return self
 
     def __repr__(self) -> str:  # type: ignore[override]
         return f"FrozenWeight({tuple(self.shape)}, stored as {self.stored.dtype})"
 
     # With these two methods, `Module.to` replaces the stored tensors.
-    def __tensor_flatten__(self) -> tuple[list[str], tuple[torch.dtype, bool]]:
+    def __tensor_flatten__(self) -> tuple[list[str], tuple[torch.dtype, bool, Source | None]]:
         names = ["stored"] if self.scales is None else ["stored", "scales"]
-        return names, (self.dtype, self.transposed)
+        return names, (self.dtype, self.transposed, self.source)
 
     @staticmethod
     def __tensor_unflatten__(inner: dict[str, Tensor], rest: Any, *_: object) -> FrozenWeight:
@@ -108,23 +123,30 @@ class FrozenWeight(Tensor):
     def __torch_dispatch__(cls, op: Any, types: Any, args: Any = (), kwargs: Any = None) -> Any:  # type: ignore[override]
         kwargs = kwargs or {}
         match op, args:
-            case aten.mm.default, (x, FrozenWeight() as weight):
+            case aten.mm.default, (x, FrozenWeight(_is_operand=False) as weight):
                 return weight._product(x)
-            case aten.addmm.default, (bias, x, FrozenWeight() as weight) if not kwargs:
+            case aten.addmm.default, (bias, x, FrozenWeight(_is_operand=False) as weight) if (
+                not kwargs
+            ):
                 return weight._product(x).add_(bias)
             case aten.embedding.default, (FrozenWeight(transposed=False) as weight, tokens, *_):
                 return weight._rows(tokens)
             case ((aten.detach.default | aten.alias.default), (weight,)):
-                return cls(weight.stored, weight.scales, weight.dtype, weight.transposed)
+                return weight._as(weight.dtype, transposed=weight.transposed)
             case (aten.t.default, (weight,)) | (aten.transpose.int, (weight, -2, -1)):
-                return cls(weight.stored, weight.scales, weight.dtype, not weight.transposed)
+                return weight._as(weight.dtype, transposed=not weight.transposed)
             case aten.select.int, (weight, 0, expert) if weight.dim() > 2:
                 scales = None if weight.scales is None else weight.scales[expert]
-                return cls(weight.stored[expert], scales, weight.dtype, weight.transposed)
+                return cls(
+                    weight.stored[expert], scales, weight.dtype, weight.transposed, weight.source
+                )
             case aten._to_copy.default, (weight,):
                 device = kwargs.get("device") or weight.device
-                scales = None if weight.scales is None else weight.scales.to(device)
                 dtype = kwargs.get("dtype") or weight.dtype
+                if device == weight.device:
+                    return weight._as(dtype, transposed=weight.transposed)
+                weight._require()
+                scales = None if weight.scales is None else weight.scales.to(device)
                 return cls(weight.stored.to(device), scales, dtype, weight.transposed)
             case _, (FrozenWeight(), *_) if op._schema.arguments[0].is_write:
                 raise TypeError(f"a frozen weight cannot be modified by {op}")
@@ -133,35 +155,63 @@ class FrozenWeight(Tensor):
 
     def prepare_for(self, dtype: torch.dtype) -> None:
         """Store 16-bit values so that `operand` returns them, unless they would lose precision."""
-        if self.scales is not None:
+        if self.scales is not None or self.source:
             return
         if dtype == torch.float16 and _FLOAT16_PEAK_MIN <= largest(self.stored) <= _FLOAT16_MAX:
             self.stored = self.stored.half()
         # As a parameter, it is not mistaken for an activation that a backward pass needs.
         self.stored = nn.Parameter(self.stored, requires_grad=False)
 
-    def widened(self, matrices: Tensor | None = None) -> Tensor:
-        """Return the values as an ordinary tensor: all, or these matrices of a stack."""
-        values = self._rows(slice(None) if matrices is None else matrices)
+    def widened(self, matrices: Tensor | None = None, *, used: int | None = None) -> Tensor:
+        """Return the values as an ordinary tensor: all, or these matrices of a stack.
+
+        Args:
+          used: how many matrices of the stack the whole product needs.
+        """
+        if self.source and matrices is not None and self._fetches_only(used or len(self)):
+            stored, *scales = self.source.gather(matrices)
+            values = FrozenWeight(stored, next(iter(scales), None), self.dtype).widened()
+        else:
+            values = self._rows(slice(None) if matrices is None else matrices)
         return values.mT if self.transposed else values
 
     def matrices(self, indices: list[int]) -> Iterator[Tensor]:
         """Yield these matrices of a stack. Small ones are widened several at a time."""
         count = self._elements_at_once // self.shape[1:].numel()
-        if not count:
+        if not (count or self._fetches_only(len(indices))):
             yield from (self[index] for index in indices)
             return
-        for group in torch.split(torch.tensor(indices, dtype=torch.long).to(self.device), count):
+        for group in torch.split(
+            torch.tensor(indices, dtype=torch.long).to(self.device), count or 1
+        ):
             advance()
-            yield from self.widened(group)
+            yield from self.widened(group, used=len(indices))
+
+    def _fetches_only(self, matrices: int) -> bool:
+        return self.source is not None and matrices <= _FEW_MATRICES_SHARE * len(self)
+
+    @property
+    def _is_operand(self) -> bool:
+        """Whether it is multiplied in one call, as `operand` lets it be if it is resident."""
+        is_narrow = self.scales is None and self.dtype.itemsize == 2
+        return self.source is not None and is_narrow and not self.is_cpu
+
+    def _as(self, dtype: torch.dtype, *, transposed: bool) -> FrozenWeight:
+        return FrozenWeight(self.stored, self.scales, dtype, transposed, self.source)
+
+    def _require(self) -> None:
+        if self.source:
+            self.source.require()
 
     @property
     def _elements_at_once(self) -> int:
         return _CPU_ELEMENTS if self.is_cpu else GPU_WIDENED_ELEMENTS
 
     def _rows(self, index: slice | Tensor) -> Tensor:
-        if self.scales is None:
-            return self.stored[index].to(self.dtype)
+        self._require()
+        if self.scales is None:  # a view of a GPU's slot could outlive its values
+            is_shared = self.source is not None and isinstance(index, slice) and not self.is_cpu
+            return self.stored[index].to(self.dtype, copy=is_shared)
         return dequantize(self.stored[index], self.scales[index], self.dtype)
 
     def _product(self, x: Tensor) -> Tensor:

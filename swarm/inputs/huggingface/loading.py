@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import torch
 from torch import Tensor, nn
 
+from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.huggingface.attention import bound_attention
 from murmura.swarm.inputs.huggingface.causal_lm import (
     CausalLm,
@@ -20,9 +23,12 @@ from murmura.swarm.inputs.huggingface.causal_lm import (
 )
 from murmura.swarm.inputs.huggingface.frozen import FrozenWeight, freeze, widened
 from murmura.swarm.inputs.huggingface.gpu_layers import base_layers
+from murmura.swarm.inputs.huggingface.streaming import layer_matrices
 from murmura.swarm.inputs.huggingface.weights import bits_of
+from murmura.swarm.inputs.model_files.cache_folder import mapping
 from murmura.swarm.inputs.model_files.folder import weight_files
 from murmura.swarm.inputs.models.footprint import FROZEN_BITS, NF4_BITS
+from murmura.swarm.inputs.models.residency import SLOTS
 from murmura.swarm.runtime.hosting.device import (
     device_of,
     find_device,
@@ -38,6 +44,8 @@ _WIDENED_BYTES_MAX: Final = 2 << 30
 _WIDENED_SHARE_MAX: Final = 0.25
 _HEADROOM: Final = 1.1
 """For activations and the cache of a short conversation."""
+_STREAMED_SHARE_MAX: Final = 0.8
+"""What the weights of a streamed model take of its device. The rest also holds widened weights."""
 
 
 class ModelTooLargeError(DeviceError):
@@ -52,7 +60,7 @@ class Target:
     """A `--device` setting."""
     host_bytes: int = field(default_factory=total_memory_bytes)
     is_strict: bool = False
-    """With `auto`, do not use the CPU for a model that is too large for the GPU."""
+    """Neither stream a model that is too large for its device, nor move it to the CPU."""
 
 
 def load_whole(
@@ -61,20 +69,70 @@ def load_whole(
     """Move each weight to the device as it is read. Raises DataError, DeviceError.
 
     Weights keep their stored type, or at most `bits` bits. Those of a small model are then widened
-    to float32, which gives the same results sooner.
+    to float32, which gives the same results sooner. A model that is too large is streamed.
     """
     network = outline(stored_config(folder, tied=tied, files=files))
     wide_bytes = _weight_bytes(network, 32)
     stored_bytes = sum(file.stat().st_size for file in weight_files(folder, files))
     stored_bits = 16 if 0 < stored_bytes < 0.9 * wide_bytes else 32
-    device, room = _find_room(network, min(bits, stored_bits), count_nf4(folder, files), target)
+    kept_bits, nf4_parameters = min(bits, stored_bits), count_nf4(folder, files)
+    build = partial(build_whole, folder, seed=0, tied=tied, files=files, frozen_bits=bits)
+    if streaming := _streaming(network, kept_bits, nf4_parameters, target):
+        return _load_streamed(folder, build, streaming)
+    device, room = _find_room(network, kept_bits, nf4_parameters, target)
     is_small = wide_bytes <= min(_WIDENED_BYTES_MAX, _WIDENED_SHARE_MAX * room)
 
     def place(weight: Tensor) -> Tensor:
         return (widened(weight) if is_small else weight).to(device)
 
-    module = build_whole(folder, seed=0, tied=tied, files=files, frozen_bits=bits, place=place)
+    module = build(place=place)
     bound_attention(module.network)
+    return module.to(device).eval()
+
+
+class _Streaming(NamedTuple):
+    device: str
+    layers: int
+    """Those that the device cannot hold, with the two that make room for them."""
+    is_mapped: bool
+    """The host cannot hold the whole model either."""
+
+
+def _streaming(network: Any, bits: int, nf4_parameters: int, target: Target) -> _Streaming | None:
+    """Return how to stream a model; None if it fits, or cannot be streamed."""
+    device = find_device(target.device)
+    room = target.host_bytes if device == "cpu" else free_bytes(device)
+    size = _weight_bytes(network, bits, nf4_parameters)
+    if _HEADROOM * size <= room or bits > 16 or target.is_strict:
+        return None
+    counts = [sum(map(Tensor.numel, layer)) for layer in layer_matrices(network)]
+    weight_bits = FROZEN_BITS[bits] + nf4_parameters / max(1, nf4_parameters, sum(counts)) * (
+        NF4_BITS - FROZEN_BITS[bits]
+    )
+    layer_bytes = max(1, max(counts, default=0)) * weight_bits / 8
+    fixed = size - sum(counts) * weight_bits / 8 + SLOTS * layer_bytes
+    resident = int((_STREAMED_SHARE_MAX * room - fixed) // layer_bytes)
+    layers = len(counts) - resident
+    if resident < 0 or (device != "cpu" and _HEADROOM * layers * layer_bytes > target.host_bytes):
+        return None
+    return _Streaming(device, layers, is_mapped=_HEADROOM * size > target.host_bytes)
+
+
+def _load_streamed(folder: Path, build: Callable[[], CausalLm], streaming: _Streaming) -> CausalLm:
+    device = torch.device(streaming.device)
+    log.warning(
+        "the model does not fit on %s, so each token waits for layers from %s; for everyday use,"
+        " `murmura export PATH.gguf` and llama.cpp are faster",
+        "this machine" if device.type == "cpu" else device,
+        "the disk" if device.type == "cpu" else "host memory",
+    )
+    try:
+        with mapping(str(folder), streaming.layers, 0 if streaming.is_mapped else None):
+            module = build()
+    except OSError as error:
+        raise DataError(f"cannot store the model's layers: {error}") from error
+    bound_attention(module.network)
+    module.stream(device, streaming.layers)
     return module.to(device).eval()
 
 

@@ -125,14 +125,18 @@ def _forward(module: Any, x: Tensor, predicts: Tensor, objective: Objective) -> 
         tokens = send(tokens, device)
         mask = send((x != PADDING).long(), device)
         return token_losses(module, predicts, *objective, input_ids=tokens, attention_mask=mask)
-    pack = Pack(tokens, predicts, device)
+    is_balanced = module.balance is not None and torch.is_grad_enabled()
+    pack = Pack(tokens, predicts, device, x != PADDING if is_balanced else None)
     inputs: dict[str, Any] = {
         "input_ids": pack.tokens,
         "position_ids": pack.positions,
         "pack": pack,
     }
     with packed_attention(config):
-        return token_losses(module, pack.predicts, *objective, **inputs)
+        losses, output = token_losses(module, pack.predicts, *objective, **inputs)
+    if is_balanced:
+        output.router_logits = pack.padded(output.router_logits)
+    return losses, output
 
 
 def token_losses(

@@ -20,7 +20,7 @@ from torch import Tensor, nn
 from murmura.swarm.inputs.data.sequences import IGNORED, SEPARATOR
 from murmura.swarm.inputs.huggingface.loss import mean_weights, row_sums, token_losses
 from murmura.swarm.inputs.huggingface.mixture import with_loss
-from murmura.swarm.inputs.huggingface.packing import STAGED_TYPES, Pack, can_pack, packed_attention
+from murmura.swarm.inputs.huggingface.packing import Pack, can_pack, packed_attention
 from murmura.swarm.inputs.huggingface.recomputation import recomputing
 from murmura.swarm.runtime.hosting.device import device_of, send
 
@@ -72,7 +72,7 @@ class PackedRow:
         self._is_first_use = self._is_token.clone()
         self._is_first_use[1:, :prefix] = False
         self._pack = None
-        if can_pack(module.network.config, len(positions), STAGED_TYPES):
+        if can_pack(module.network.config, len(positions)):
             self._pack = Pack(self._places, positions == lengths - 1, self._device)
 
     def activations(self, module: Any, x: Tensor) -> Tensor:
@@ -124,9 +124,7 @@ class PackedRow:
             return None
         logits = output.router_logits
         if self._pack is not None:
-            ranks = torch.searchsorted(self._places[self._is_first_use], self._places.flatten())
-            ranks = send(ranks, self._device)
-            logits = [each[ranks] for each in logits]
+            logits = self._pack.padded(logits)
         losses: Tensor = module.balance.losses(logits, send(self._is_token, self._device))
         return losses
 

@@ -9,7 +9,7 @@ result equals that of the padded batch.
 from __future__ import annotations
 
 import functools
-from collections.abc import Container, Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
@@ -21,26 +21,45 @@ from murmura.swarm.runtime.hosting.device import is_large, send
 
 _ATTENTION: Final = "murmura_packed"
 PACKED_TYPES: Final = frozenset(
-    ("gemma", "gemma3_text", "gpt2", "llama", "mistral", "mixtral", "qwen2", "qwen3")
+    (
+        "gemma",
+        "gemma3_text",
+        "gpt2",
+        "granite",
+        "granitemoe",
+        "llama",
+        "mistral",
+        "mixtral",
+        "olmoe",
+        "qwen2",
+        "qwen3",
+        "qwen3_moe",
+        "smollm3",
+    )
 )
 """Architectures that are tested to mix tokens in plain causal attention only."""
-STAGED_TYPES: Final = PACKED_TYPES | {"granite", "granitemoe", "olmoe", "qwen3_moe", "smollm3"}
-"""Those that are tested as the stages of a pipeline."""
 _FIXED_ROPE: Final = ("default", "linear", "llama3", "yarn")
 """Other kinds of rotary embedding depend on the length of the batch."""
 
 
-def can_pack(config: Any, length: int, types: Container[str] = PACKED_TYPES) -> bool:
+def can_pack(config: Any, length: int) -> bool:
     """Tell whether rows of this length may be packed for this model."""
     rope = getattr(config, "rope_parameters", None) or {}
     ropes = [rope, *(value for value in rope.values() if isinstance(value, dict))]
     return (
-        config.model_type in types
+        config.model_type in PACKED_TYPES
         and config._attn_implementation in ("sdpa", SDPA, None)  # None before a model is built
         and length <= (getattr(config, "sliding_window", None) or length)
         and all(item.get("rope_type", "default") in _FIXED_ROPE for item in ropes)
         and not getattr(config, "output_router_logits", False)
     )
+
+
+def _sources(kept: Tensor, prefix: int) -> Tensor:
+    """Return where each position (B, T) is in the packed row. Padding repeats a token."""
+    sources = kept.flatten().cumsum(0).sub(1).view_as(kept)
+    sources[:, :prefix] = torch.arange(prefix)
+    return sources
 
 
 class Padding:
@@ -54,8 +73,7 @@ class Padding:
     def __init__(
         self, kept: Tensor, prefix: int, device: torch.device, *, by_length: bool = False
     ) -> None:
-        sources = kept.flatten().cumsum(0).sub(1).view_as(kept)
-        sources[:, :prefix] = torch.arange(prefix)
+        sources = _sources(kept, prefix)
         lengths = prefix + kept[:, prefix:].sum(dim=1)
         classes = (lengths.max() / lengths).log2().long() * by_length
         groups = [classes == each for each in sorted(set(classes.tolist()))]
@@ -100,11 +118,16 @@ class Pack:
       tokens: (B, T), on the host.
       predicts: (B, T), on the host: the positions whose output is needed. Later tokens are omitted.
       device: the model's.
+      counted: (B, T), on the host: further positions to keep.
     """
 
-    def __init__(self, tokens: Tensor, predicts: Tensor, device: torch.device) -> None:
+    def __init__(
+        self, tokens: Tensor, predicts: Tensor, device: torch.device, counted: Tensor | None = None
+    ) -> None:
         positions = torch.arange(tokens.size(1)).expand_as(tokens)
-        lengths = (positions * predicts).amax(dim=1) + 1
+        lengths = (positions * (predicts if counted is None else predicts | counted)).amax(
+            dim=1
+        ) + 1
         shared = (tokens == tokens[0]).all(dim=0) & ~predicts.any(dim=0)
         self._prefix = min(int(shared.cumprod(dim=0).sum()), int(lengths.min()) - 1)
         self._sizes: list[int] = [self._prefix, *(lengths - self._prefix).tolist()]
@@ -119,6 +142,11 @@ class Pack:
     @functools.cached_property
     def by_length(self) -> Padding:
         return Padding(self._kept, self._prefix, self.tokens.device, by_length=True)
+
+    def padded(self, values: Sequence[Tensor]) -> list[Tensor]:
+        """Map each of these tensors from (tokens, ...) to (B * T, ...)."""
+        sources = send(_sources(self._kept, self._prefix).flatten(), self.tokens.device)
+        return [each[sources] for each in values]
 
     def examples(self, states: Tensor) -> list[Tensor]:
         """Split (1, heads, tokens, width) into whole examples, each with the prefix."""

@@ -33,12 +33,18 @@ class Tensors(Protocol):
 class _InFiles(Protocol):
     def checksum(self, name: str) -> int: ...
 
+    def keeps_nf4(self, name: str) -> bool: ...
+
     def nf4(self, name: str) -> FrozenWeight | None: ...
 
 
 def checksum_of(weights: Tensors, name: str) -> int:
     """Identify a tensor, if possible without converting it."""
     return weights.checksum(name) if isinstance(weights, _InFiles) else checksum(0, weights[name])
+
+
+def keeps_nf4(weights: Tensors, name: str) -> bool:
+    return isinstance(weights, _InFiles) and weights.keeps_nf4(name)
 
 
 def nf4_of(weights: Tensors, name: str) -> FrozenWeight | None:
@@ -251,9 +257,11 @@ def fill(
             return nn.Parameter(rounded, requires_grad=False)
         if frozen_bits is None:
             return nn.Parameter(weights[name].float())
-        frozen = _frozen(weights, name, bits_of(network, name, frozen_bits), cache)
+        bits = bits_of(network, name, frozen_bits)
+        frozen = _frozen(weights, name, bits, None if name in ends else cache)
         return nn.Parameter(place(frozen) if place else frozen, requires_grad=False)
 
+    ends = [f"{name}.weight" for name in end_names(network)] if cache else []
     loaded: dict[int, nn.Parameter] = {}
     with loading(sum(parameter.numel() for parameter in network.parameters())) as load:
         for name, old in network.state_dict(keep_vars=True).items():
@@ -268,11 +276,13 @@ def fill(
 
 
 def _frozen(weights: Tensors, name: str, bits: int, cache: WeightCache | None) -> Tensor:
-    if (published := nf4_of(weights, name)) is not None:
-        return published
-    if cache is None or bits >= 16:
-        return freeze(weights[name], bits)
-    return cache.freeze(name, lambda: weights[name], bits, original=checksum_of(weights, name))
+    def read() -> Tensor:
+        published = nf4_of(weights, name)
+        return freeze(weights[name], bits) if published is None else published
+
+    if cache is None or not (cache.is_mapped or (bits < 16 and not keeps_nf4(weights, name))):
+        return read()
+    return cache.frozen(name, read, bits, original=checksum_of(weights, name))
 
 
 def bits_of(network: Any, name: str, frozen_bits: int) -> int:

@@ -12,6 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from murmura.swarm.inputs.model_files.cache_folder import user_cache
+
 _BYTES_MIN: Final = 1 << 29
 _LIFE_S: Final = 3600.0
 _SHA256: Final = re.compile(rb"[0-9a-f]{64}")
@@ -42,9 +44,8 @@ def remember(file: os.stat_result, sha256: str) -> None:
 
 def _entry(file: os.stat_result) -> Path:
     """Raises RuntimeError if the user has no home directory."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     identity = file.st_dev, file.st_ino, file.st_size, file.st_mtime_ns, file.st_ctime_ns
-    return cache / "murmura" / f"{'-'.join(map(str, identity))}.sha256"
+    return user_cache() / f"{'-'.join(map(str, identity))}.sha256"
 
 
 def _is_valid(entry: Path) -> bool:

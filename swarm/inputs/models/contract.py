@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, TypeAlias
 
+import torch
 from torch import Tensor, nn
 
 from murmura.swarm.inputs.models.cut import Cut
@@ -20,12 +21,17 @@ class StageModule(nn.Module):
 
     activation_budget: int | None = None
     """Set by the host. A model that can recompute activations should keep at most this many bytes."""
+    streamed_layers: int = 0
+    """Set by `stream`."""
     sequence_weight: float = 1.0
     """Set by the host: a sequence's weight in the loss, for a stage that adds a term of its own."""
 
     def loss(self, x: Tensor, targets: Tensor) -> Tensor:
         """Return each sequence's mean cross entropy in nats per token, (B,). The last stage only."""
         raise NotImplementedError("only the last stage has a loss")
+
+    def stream(self, device: torch.device, layers: int) -> None:
+        """Before the move to a GPU, leave this many frozen layers behind. A CPU streams mapped ones."""
 
     def fuse(self) -> None:
         """Switch to faster operations that differ only in rounding, if the model has any."""

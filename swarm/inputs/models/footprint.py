@@ -23,6 +23,8 @@ LOSS_CHUNK_LOGITS: Final = 1 << 22
 """Few enough for a CPU's cache, and the least on any device."""
 _GPU_CHUNK_LOGITS: Final = 1 << 27
 """Each chunk reads the whole head and produces a gradient of it, which limits a GPU's speed."""
+_LOSS_SHARE: Final = 0.125
+"""Of a GPU's room for activations. With less, chunks of logits would be too small for its speed."""
 GPU_WIDENED_ELEMENTS: Final = 1 << 27
 """The frozen weights that a GPU widens at once."""
 LEAN_BATCH_ELEMENTS: Final = 1 << 25
@@ -279,6 +281,11 @@ class Activations:
     def tokens_within(self, budget: int) -> int:
         """Return how many tokens fit without savings."""
         return budget // self.size(1, Savings())
+
+    def recomputed_within(self, budget: int) -> int:
+        """Return how many tokens fit on a GPU if every layer is recomputed."""
+        least = Savings(chunked_loss=True, recomputed_layers=self.layers, chunk_logits=0)
+        return int((1 - _LOSS_SHARE * bool(self.logit_bytes)) * budget) // self.size(1, least)
 
     def savings(self, tokens: int, budget: int, *, on_cpu: bool = True) -> Savings:
         """Return the fewest savings with which a microbatch fits, or all of them."""

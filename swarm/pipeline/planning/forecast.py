@@ -13,6 +13,7 @@ from murmura.swarm.inputs.models.cut import Cut
 from murmura.swarm.inputs.models.footprint import parameters_of as parameters_of
 from murmura.swarm.mode_info import Forecast
 from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max, stage_cut
+from murmura.swarm.whole_model.forecast import with_layers
 
 _GROUP_BYTES_MAX: Final = 1 << 30
 """Larger groups would save an auditor little time."""
@@ -46,7 +47,7 @@ def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
     tokens = run.training.batch * run.sample_tokens_max
     microbatch = tokens // pipeline_of(run).microbatches
     most = activations.size(microbatch if cut.is_last else tokens, footprint.Savings())
-    return Forecast(
+    part = Forecast(
         "a stage",
         parameters_of(model, cut),
         memory_bytes=device + host,
@@ -57,6 +58,7 @@ def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
         activation_bytes_max=most + footprint.widened_bytes(model, cut),
         trainer_bytes=_retained_bytes(run),
     )
+    return with_layers(part, model, cut, state_bytes=host + 2 * vector)
 
 
 def layer_groups(run: RunSpec, stage: int, memory_bytes: int) -> list[Cut]:

@@ -29,6 +29,7 @@ from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.kinds.models.registry import build_stage
 from murmura.swarm.inputs.models.contract import StageModule
 from murmura.swarm.inputs.models.footprint import gpu_activation_bytes
+from murmura.swarm.inputs.models.residency import STAGE_CACHE_SHARE, Residency
 from murmura.swarm.pipeline.stage.activations import KeptForwards
 from murmura.swarm.pipeline.stage.objective import stage_objective
 from murmura.swarm.pipeline.stage.sample import joined_sample, sample_of
@@ -39,19 +40,21 @@ from murmura.swarm.runtime.hosting.device import (
     has_own_memory,
     precision,
     release_cache,
+    tensor_core_dtype,
 )
 from murmura.swarm.runtime.hosting.errors import NonFiniteError
 from murmura.swarm.runtime.hosting.finite import require_finite
 from murmura.swarm.runtime.hosting.memory import Shortage, is_device_full
 from murmura.swarm.runtime.hosting.module import HostedModule
 from murmura.swarm.runtime.hosting.schedule import exact_cos, learning_rate
+from murmura.swarm.training.learner.placement import stream
 
 log = logging.getLogger(__name__)
 
 Result = TypeVar("Result")
 
-_CACHE_SHARE: Final = 0.75
-"""What a GPU's cache takes of the room for activations, and one pass of the cache's free part."""
+_PASS_SHARE: Final = 0.75
+"""What one pass takes of the free part of a GPU's cache."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +84,7 @@ def open_stage(
       float16: A GPU may round its large products to float16 where it does not use bfloat16.
       cpu_bfloat16: A CPU may train with bfloat16 products, as a GPU does.
     """
-    hosted = HostedStage(run, stage, find_device(device))
+    hosted = HostedStage(run, stage, find_device(device), spare_bytes=spare_bytes)
     hosted.kept.spare_bytes = hosted.module.activation_budget = spare_bytes // 2
     if cpu_bfloat16:
         hosted.cpu_bfloat16 = choose_cpu_bfloat16(run, hosted, spare_bytes, staged=True)
@@ -117,6 +120,10 @@ class HostedStage(HostedModule):
         self.is_last = stage == pipeline.stages - 1
         module = build_stage(pipeline.model, pipeline.stages, stage, run.seed, pipeline.layers)
         module.sequence_weight = 1 / pipeline.sequences
+        if model := run.model.transformer:
+            is_mixed = tensor_core_dtype(torch.device(device)) == torch.bfloat16
+            residency = Residency.of_stage(run, model, stage_cut(run, stage), is_mixed=is_mixed)
+            stream(module, residency, device, spare_bytes)
         super().__init__(module, pipeline.optimizer, device=device, apart=device != "cpu")
         self._objective = stage_objective(run, module)
 
@@ -144,7 +151,7 @@ class HostedStage(HostedModule):
             room = gpu_activation_bytes(model, stage_cut(self.run, self.stage), room)
         else:
             room //= 2
-        self.kept.spare_bytes = 0 if self.is_last else int(_CACHE_SHARE * room)
+        self.kept.spare_bytes = 0 if self.is_last else int(STAGE_CACHE_SHARE * room)
         self.module.activation_budget = room - self.kept.spare_bytes
 
     def _use_less(self) -> bool:
@@ -270,7 +277,7 @@ class HostedStage(HostedModule):
         budget = self.module.activation_budget
         if budget and self.device.type != "cpu":
             left = max(0, self.kept.spare_bytes - self.kept.used_bytes)
-            self.module.activation_budget = int(_CACHE_SHARE * left)
+            self.module.activation_budget = int(_PASS_SHARE * left)
         try:
             return self._activations(x)
         finally:

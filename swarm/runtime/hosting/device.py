@@ -6,7 +6,7 @@ import gc
 import logging
 import re
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -35,6 +35,8 @@ _NO_TENSOR_CORES: Final = re.compile(r"GTX 16|\bMX\d|\bT\d{3}")
 ERROR_MAX: Final = 0.05
 """Relative to the CPU's result. Rounding to bfloat16 causes about a tenth of this."""
 _LARGE_ELEMENTS: Final = 1 << 22
+_STAGED_BYTES: Final = 32 << 20
+"""Little, because WSL 2 and containers limit pinned memory."""
 _LAUNCH_S: Final = 0.002
 """Per layer: about 200 kernels in both directions, at an assumed 10 microseconds each."""
 
@@ -279,7 +281,55 @@ def send(tensor: Tensor, device: torch.device) -> Tensor:
     """Return a small tensor or a block on a device, without waiting for the work that is queued there."""
     if not tensor.is_cpu or device.type != ACCELERATOR:
         return tensor.to(device)
-    return (tensor.pin_memory() if device.type == "cuda" else tensor).to(device, non_blocking=True)
+    return pinned(tensor, device).to(device, non_blocking=True)
+
+
+def pinned(tensor: Tensor, device: torch.device) -> Tensor:
+    """Return a copy that a GPU can fetch by itself. torch reuses its memory once that is done."""
+    return tensor.pin_memory() if device.type == "cuda" else tensor
+
+
+class Uploader:
+    """Copies large tensors to a GPU while it computes, on a stream of their own."""
+
+    def __init__(self, device: torch.device) -> None:
+        self._device = device
+        self._stream = _backend().Stream(device) if has_own_memory(device) else None
+
+    def prepare(self, targets: Sequence[Tensor], sources: Sequence[Tensor]) -> Callable[[], None]:
+        """Return the work for another thread, which first waits for the kernels queued so far."""
+        pairs = [
+            pair
+            for both in zip(targets, sources, strict=True)
+            for pair in zip(*map(_staged_parts, both), strict=True)
+        ]
+        if self._stream is None:  # Metal has one queue, which only one thread may use
+            for target, source in pairs:
+                target.copy_(source)
+            return lambda: None
+        unused = self._event_on(_backend().current_stream(self._device))
+        return lambda: self._copy(pairs, unused)
+
+    def _copy(self, pairs: Sequence[tuple[Tensor, ...]], unused: Any) -> None:
+        """One part is pinned while the one before it crosses the bus."""
+        previous = unused
+        with _backend().stream(self._stream):
+            for target, source in pairs:
+                staged = pinned(source, self._device)
+                previous.synchronize()
+                target.copy_(staged, non_blocking=True)
+                previous = self._event_on(self._stream)
+        previous.synchronize()
+
+    @staticmethod
+    def _event_on(stream: Any) -> Any:
+        event = _backend().Event(blocking=True)  # otherwise waiting for it would occupy a core
+        event.record(stream)
+        return event
+
+
+def _staged_parts(tensor: Tensor) -> tuple[Tensor, ...]:
+    return torch.split(tensor.view(-1), _STAGED_BYTES // tensor.element_size())
 
 
 def on_host(blocks: Iterable[Tensor]) -> Iterator[Tensor]:

@@ -135,18 +135,26 @@ def _register(mapping: mmap.mmap) -> Tensor:
     return data
 
 
+def is_mapped(tensor: Tensor) -> bool:
+    return _place_of(tensor) is not None
+
+
 def release(tensor: Tensor) -> None:
     """Drop a spooled tensor's pages from resident memory. Its values stay. Ignores other tensors."""
+    if place := _place_of(tensor):
+        mapping, offset = place
+        start = max(0, offset - offset % mmap.PAGESIZE - _FAULT_BYTES)
+        end = min(len(mapping), offset + tensor.nbytes + _FAULT_BYTES)
+        mapping.madvise(mmap.MADV_DONTNEED, start, end - start)
+
+
+def _place_of(tensor: Tensor) -> tuple[mmap.mmap, int] | None:
     if not _addresses or not tensor.is_cpu:
-        return
+        return None
     with _lock:
         mappings = list(_addresses.items())
-    for mapping, address in mappings:
-        offset = tensor.data_ptr() - address
-        if 0 <= offset < len(mapping):
-            start = max(0, offset - offset % mmap.PAGESIZE - _FAULT_BYTES)
-            end = min(len(mapping), offset + tensor.nbytes + _FAULT_BYTES)
-            mapping.madvise(mmap.MADV_DONTNEED, start, end - start)
+    pointer = tensor.data_ptr()
+    return next(((m, pointer - at) for m, at in mappings if 0 <= pointer - at < len(m)), None)
 
 
 @torch.no_grad()

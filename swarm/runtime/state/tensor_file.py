@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -101,6 +101,16 @@ class TensorReader:
                 if file.readinto(block.view(torch.uint8).numpy().data) != block.nbytes:
                     raise SafetensorError(f"the file ends within {name}")
         return tensor
+
+    def mapped(self, names: Iterable[str]) -> list[Tensor]:
+        """Return read-only tensors that stay in the file. Raises KeyError if one is missing."""
+        data = spool.map_file(self._path)
+        found = []
+        for name in names:
+            entry, span = self.entries[name], self.place_of(name)[1]
+            values = data[span.start : span.stop].view(dtype_of(entry["dtype"]))
+            found.append(values.view(entry["shape"]))
+        return found
 
     def place_of(self, name: str, rows: range | None = None) -> tuple[Path, range]:
         """Return the file and the bytes of a tensor, or of consecutive rows of it."""

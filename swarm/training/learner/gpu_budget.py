@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from murmura.protocols.run.model import Transformer
@@ -18,9 +19,21 @@ _MEASUREMENTS: Final = 64
 
 
 class GpuBudget:
-    """Pure arithmetic. Budgets are in the estimate's bytes, in which a model chooses its savings."""
+    """Pure arithmetic. Budgets are in the estimate's bytes, in which a model chooses its savings.
 
-    def __init__(self, model: Transformer, *, is_mixed: bool, is_lean: bool = False) -> None:
+    Args:
+      fastest_tokens: the microbatch for a budget, if each pass has a large fixed cost.
+    """
+
+    def __init__(
+        self,
+        model: Transformer,
+        *,
+        is_mixed: bool,
+        is_lean: bool = False,
+        fastest_tokens: Callable[[int], int] | None = None,
+    ) -> None:
+        self._fastest_tokens = fastest_tokens
         self._is_lean = is_lean
         self._model = model
         self._cut = footprint.whole(model)
@@ -41,6 +54,8 @@ class GpuBudget:
     @property
     def tokens_max(self) -> int:
         budget = self.budget
+        if self._fastest_tokens:
+            return self._fastest_tokens(budget)
         if (plain := self._activations.tokens_within(budget)) >= _FEW_TOKENS:
             return plain
         sizes = range(_RECOMPUTED_TOKENS_MAX, _FEW_TOKENS, -_FEW_TOKENS // 2)

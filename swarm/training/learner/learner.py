@@ -18,6 +18,8 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.run.optimizer import MuonSpec
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.inputs.kinds.models.registry import model_kind
+from murmura.swarm.inputs.models.contract import StageModule
+from murmura.swarm.inputs.models.residency import bus_seconds
 from murmura.swarm.runtime.hosting import finite, spool
 from murmura.swarm.runtime.hosting.device import launch_seconds, precision
 from murmura.swarm.runtime.hosting.errors import NonFiniteError
@@ -31,6 +33,7 @@ from murmura.swarm.training.learner.microbatches import Microbatches
 from murmura.swarm.training.learner.model import NO_CORRECTION, Correction, Evaluator, TrainedBatch
 from murmura.swarm.training.learner.passes import FurtherDevices, NoOptimizer, Passes
 from murmura.swarm.training.learner.perturbation import Perturbation
+from murmura.swarm.training.learner.placement import with_streaming
 from murmura.swarm.training.learner.prefetch import NextBatch
 from murmura.swarm.training.learner.sample import Sample, Turns
 from murmura.swarm.training.learner.task import Batch, Batches, Evaluation, Task, TextTask
@@ -80,7 +83,8 @@ class Learner:
         """Plug-in modes may set these two once, instead of passing a `Correction` to each step."""
         self._writing = Turns()
         optimizer = NoOptimizer if run.is_zeroth_order else run.optimizer
-        self.hosted = HostedModule(task.build(seed), optimizer, device=device)
+        module = with_streaming(run, task.build(seed), device, spare_bytes)
+        self.hosted = HostedModule(module, optimizer, device=device)
         self.whole: WholeModule = self.hosted
         """Unlike `hosted`, it includes 16-bit experts."""
         if isinstance(optimizer, MuonSpec) and run.has_lean_experts:
@@ -97,7 +101,6 @@ class Learner:
         self._next = NextBatch()
         if not self.flat.is_cpu:
             self.passes.before_waiting = self._next.prepare
-        module = self.hosted.module
         if run.training.rehearsal and task.text is not None:
             task.prepare(module)
         self._initial_buffers = {n: b.to("cpu", copy=True) for n, b in module.named_buffers()}
@@ -209,10 +212,12 @@ class Learner:
         return found, self._proportional(passes_s)
 
     def _proportional(self, passes_s: float) -> float:
-        """Leave out a GPU's launch time. The plan then gives it batches that are worth launching."""
+        """Leave out a GPU's time for launches or the bus. The plan then gives it batches that hide it."""
         model = self._run.model.transformer
         layers = model.layers if model else 1
         fixed_s = launch_seconds(self.hosted.device, layers)
+        if model and isinstance(module := self.hosted.module, StageModule) and not self.flat.is_cpu:
+            fixed_s = max(fixed_s, 2 * bus_seconds(model, module.streamed_layers))
         return max(passes_s - fixed_s, passes_s * _PROPORTIONAL_SHARE_MIN)
 
     def _correct(self, gradient: Tensor, correction: Correction) -> None:

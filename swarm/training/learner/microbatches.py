@@ -7,12 +7,15 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from typing import Final, TypeVar
 
 from murmura.protocols.run import RunSpec
+from murmura.protocols.run.model import Transformer
 from murmura.swarm.inputs.data.sequences import PADDING
 from murmura.swarm.inputs.models.contract import StageModule
 from murmura.swarm.inputs.models.footprint import microbatch_tokens
+from murmura.swarm.inputs.models.residency import Residency
 from murmura.swarm.runtime.hosting.device import PeakMeter, has_own_memory, release_cache
 from murmura.swarm.runtime.hosting.memory import Shortage, is_device_full
 from murmura.swarm.runtime.hosting.module import HostedModule
@@ -26,6 +29,15 @@ Result = TypeVar("Result")
 
 _WAITS_S: Final = (0.0, 0.5, 1.0, 2.0)
 """Before further attempts with the least memory. Longer waits would hold up the other members."""
+
+
+def _gpu_budget(run: RunSpec, model: Transformer, module: object, *, is_mixed: bool) -> GpuBudget:
+    """Each pass of a frozen mixture widens all its experts, as each of a streamed model uses the bus."""
+    streamed = module.streamed_layers if isinstance(module, StageModule) else 0
+    if not (streamed or (model.mixture and model.lora)):
+        return GpuBudget(model, is_mixed=is_mixed, is_lean=run.has_lean_experts)
+    fastest = partial(Residency.of_whole(run, model, is_mixed=is_mixed).microbatch_tokens, streamed)
+    return GpuBudget(model, is_mixed=is_mixed, fastest_tokens=fastest)
 
 
 class Microbatches:
@@ -58,7 +70,7 @@ class Microbatches:
         self._largest_tokens = 0
         self._gpu = None
         if self._model and has_own_memory(hosted.device):
-            self._gpu = GpuBudget(self._model, is_mixed=is_mixed, is_lean=run.has_lean_experts)
+            self._gpu = _gpu_budget(run, self._model, hosted.module, is_mixed=is_mixed)
         self._shortage = Shortage()
         self.activation_budget = spare_bytes
         self._plan()

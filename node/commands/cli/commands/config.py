@@ -120,7 +120,7 @@ def check(*, run_file: str | None, as_json: bool, node: ChosenNode) -> None:
         with with_outline(spec) as local:
             check_data(local, data_place(replace(loaded.config, run=str(chosen))))
         report |= {"run_name": spec.name, "run_id": str(spec.run_id), "mode": spec.mode}
-        began = start_lines(spec, loaded.paths.state_dir / "runs")
+        began = start_lines(spec, loaded.paths.state_dir / "runs", loaded.config)
         report["doubts"] = warnings_about(spec)
         warned = [f"warning: {warning}" for warning in report["doubts"]]
         lines = [*warned, *began, *forecast_lines(spec, loaded.config)]

@@ -28,7 +28,7 @@ from murmura.node.stored.forecast.cards import card_named
 from murmura.node.stored.forecast.comparison import Planned, best_plan, plans
 from murmura.node.stored.forecast.equivalents import caveats
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware, SampleRate, expected_members
-from murmura.node.stored.forecast.job import job_seconds
+from murmura.node.stored.forecast.job import DOWNLOAD_SPEEDUP, job_seconds
 from murmura.node.stored.forecast.stated import StatedMachines
 from murmura.protocols.run.traits import Feature, traits_of
 from murmura.protocols.shown import counted, duration, shown, size_text
@@ -248,6 +248,7 @@ def _lines(
             yield f"The machines compute {row.utilization:.0%} of the time, limited by {row.limit}."
         if row.least_memory:
             verdict = "fits" if row.fits else "does not fit"
+            verdict += " by streaming frozen layers" * row.streams
             part = "the largest stage" if row.mode == "pipeline" else "a node"
             yield f"In {row.mode} mode, the run {verdict}: {part} needs at least {row.least_memory}."
         if row.fits is False and row.mode == run.mode:
@@ -272,7 +273,13 @@ def _recommendation(planned: Planned, run: RunSpec) -> Iterator[str]:
     yield f"Recommended mode: {best.mode}" + (
         ", which this run uses." if best.mode == run.mode else f" (this run: {run.mode})."
     )
-    if any(row.gain > best.gain and row.fits is not False for row in planned.plans):
+    if any(row.streams for row in planned.plans):
+        times = (f"{row.mode} {duration(row.model_seconds)}" for row in planned.plans if row.fits)
+        yield (
+            f"Time to an equally good model, with a download at {DOWNLOAD_SPEEDUP:g} times the"
+            f" upload's speed: {', '.join(times)}."
+        )
+    elif any(row.gain > best.gain and row.fits is not False for row in planned.plans):
         reason = "needs no change" if best.mode == run.mode else "sends less"
         yield f"It is about as fast as the fastest mode, and {reason}."
     is_split = run.traits.has(Feature.SPLIT_MODEL)

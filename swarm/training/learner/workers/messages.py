@@ -12,6 +12,7 @@ from torch import Tensor
 
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.spec import run_from_plain
+from murmura.swarm.inputs.model_files.cache_folder import CacheFolder
 from murmura.swarm.inputs.models.classifier_sizes import SampleShape
 from murmura.swarm.runtime.hosting.speedups import NO_SPEEDUPS, Speedups
 from murmura.swarm.runtime.tensors.wire import bytes_of
@@ -30,9 +31,10 @@ class Setup:
     """Host memory for one device's activations."""
     threads: int
     speedups: Speedups = NO_SPEEDUPS
-    weight_cache: Path | None = None
+    weight_cache: CacheFolder | None = None
 
     def to_plain(self) -> dict[str, Any]:
+        cache = self.weight_cache
         return {
             "run": self.run.canonical_bytes(),
             "model_folder": self.run.model.folder,
@@ -42,13 +44,13 @@ class Setup:
             "spare_bytes": self.spare_bytes,
             "threads": self.threads,
             "speedups": asdict(self.speedups),
-            "weight_cache": self.weight_cache and str(self.weight_cache),
+            "weight_cache": cache and [str(cache.path), cache.resident_layers_max],
         }
 
     @classmethod
     def from_plain(cls, plain: dict[str, Any]) -> Self:
         run = run_from_plain(msgpack.unpackb(plain["run"]))
-        shape = plain["sample_shape"]
+        shape, cache = plain["sample_shape"], plain["weight_cache"]
         model = run.model.located_at(plain["model_folder"]).with_adapters_at(plain["adapters_file"])
         return cls(
             run=replace(run, model=model),
@@ -57,7 +59,7 @@ class Setup:
             spare_bytes=plain["spare_bytes"],
             threads=plain["threads"],
             speedups=Speedups(**plain["speedups"]),
-            weight_cache=plain["weight_cache"] and Path(plain["weight_cache"]),
+            weight_cache=cache and CacheFolder(Path(cache[0]), cache[1]),
         )
 
 

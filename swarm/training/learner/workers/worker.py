@@ -15,6 +15,7 @@ from murmura.swarm.runtime.hosting.module import HostedModule
 from murmura.swarm.training.learner.acceleration import Acceleration
 from murmura.swarm.training.learner.microbatches import Microbatches
 from murmura.swarm.training.learner.passes import NoOptimizer, Passes
+from murmura.swarm.training.learner.placement import with_streaming
 from murmura.swarm.training.learner.task import TextTask, classification_loss
 from murmura.swarm.training.learner.workers.group import Group
 from murmura.swarm.training.learner.workers.messages import Setup, batch_from_plain
@@ -63,7 +64,7 @@ def _load(setup: Setup, device: str) -> Passes:
     run = setup.run
     if setup.sample_shape is None:
         task = TextTask(run, None)
-        module = task.build(setup.seed)
+        module = with_streaming(run, task.build(setup.seed), device, setup.spare_bytes)
         at_once = task.at_once
     else:
         module = model_kind(run.model).build_classifier(setup.sample_shape, setup.seed)

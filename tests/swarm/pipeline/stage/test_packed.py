@@ -15,7 +15,7 @@ from murmura.swarm.inputs.data.corpus.packed import packed
 from murmura.swarm.inputs.data.corpus.samplers import collate
 from murmura.swarm.inputs.data.sequences import SEPARATOR
 from murmura.swarm.inputs.huggingface.packed_row import _spans_untrusted
-from murmura.swarm.inputs.huggingface.packing import STAGED_TYPES
+from murmura.swarm.inputs.huggingface.packing import PACKED_TYPES
 from murmura.swarm.pipeline.trainer.data import load_dataset
 from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.pipeline.transfer.shapes import has_length
@@ -73,7 +73,7 @@ def run(tmp_path_factory):
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("kind", ["qwen3_moe", "gpt_oss", *sorted(STAGED_TYPES - {"qwen3_moe"})])
+@pytest.mark.parametrize("kind", ["qwen3_moe", "gpt_oss", *sorted(PACKED_TYPES - {"qwen3_moe"})])
 def test_a_step_and_its_validation_equal_those_of_single_rows(tmp_path, kind):
     assert_same_step(plain_run(tmp_path, kind))
 
