@@ -13,7 +13,16 @@ from typing import Any, Final
 import click
 
 from benchmarks.bounds import Record, judge, report_and_exit
-from benchmarks.published import catalogue, expert_rank, experts, mixtures, nf4, real, stage_memory
+from benchmarks.published import (
+    capped,
+    catalogue,
+    expert_rank,
+    experts,
+    mixtures,
+    nf4,
+    real,
+    stage_memory,
+)
 
 AT_LEAST: Final = {"catalogue_size": 25, "expert_token_speedup": 20, "expert_training_speedup": 2}
 AT_MOST: Final = {
@@ -28,7 +37,12 @@ RECORDS: Final = {
     "stage_forecast_error": Record(0.11, noise=0.06),
     "gain_ratio_to_one_process": Record(1.0, noise=0.03),
 }
-WITH_REAL_WEIGHTS: Final = {"pipeline": real, "nf4": nf4, "expert-rank": expert_rank}
+WITH_REAL_WEIGHTS: Final = {
+    "pipeline": real,
+    "nf4": nf4,
+    "expert-rank": expert_rank,
+    "capped": capped,
+}
 """Each has its `figures` and their bounds."""
 
 

@@ -18,7 +18,8 @@ from benchmarks.real_models.models import model_folder
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.results.export.writing import describe, save_model
-from testkit.swarm.export.models import trained
+from murmura.swarm.training.learner.learner import Learner
+from murmura.swarm.training.learner.task import open_task
 
 AT_LEAST: Final = {"gain_ratio_to_full_rank": 0.95}
 AT_MOST: Final = {"peft_loss_error": 1e-4}
@@ -60,6 +61,10 @@ def figures(folder: Path, data: Path) -> dict[str, Any]:
 
 def _tune(run: RunSpec, export: Path) -> int:
     """Return the number of trained parameters."""
-    parameters = trained(run, run.training.steps).parameters()
+    task = open_task(run)
+    learner = Learner(run, task, task.batches(0, salt=b"x"), seed=0)
+    for _ in range(run.training.steps):
+        learner.train_batch()
+    parameters = learner.hosted.parameters()
     save_model(export, run, parameters, describe(run, run.training.steps))
     return sum(tensor.numel() for tensor in parameters.values())

@@ -315,8 +315,11 @@ class Fitter:
             self._cost(run, stage_cut(run, n)) for n in range(setup.stages)
         ) > _UNEVEN_GAIN_MAX * sum(sizes):
             return None
+        cost = functools.cache(functools.partial(self._cost, run))  # layers are all alike
         try:
-            layers = layers_for_memory(model.layers, sizes, functools.partial(self._cost, run))
+            layers = layers_for_memory(
+                model.layers, sizes, lambda cut: cost(replace(cut, layers=range(len(cut.layers))))
+            )
         except ValueError:
             return None
         placed = replace(setup, layers=layers)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import torch
 from torch import Tensor, nn
@@ -47,7 +48,7 @@ def _frozen(model: HuggingFaceSpec, device: torch.device, *, streamed: int) -> C
 
 def _gradient(module: CausalLm, inputs: Tensor) -> Tensor:
     """Return that of the inputs, on the host."""
-    network = module.network
+    network: Any = module.network
     inputs = inputs.detach().requires_grad_()
     with precision(inputs.device), recomputing(network, network.config.num_hidden_layers):
         states = network.base_model(inputs_embeds=inputs, use_cache=False).last_hidden_state
@@ -57,5 +58,6 @@ def _gradient(module: CausalLm, inputs: Tensor) -> Tensor:
 @torch.no_grad()
 def _one_token(module: CausalLm, inputs: Tensor) -> None:
     """Its arithmetic takes far less time than the bus."""
+    network: Any = module.network
     with precision(inputs.device):
-        module.network.base_model(inputs_embeds=inputs[:1, :1], use_cache=False)[0].cpu()
+        network.base_model(inputs_embeds=inputs[:1, :1], use_cache=False)[0].cpu()

@@ -22,7 +22,7 @@ _UNLIMITED_BYTES: Final = 1 << 60
 def cores_available(groups: Path = _GROUPS, ours: Path = _OURS) -> int:
     """Return how many cores this process may use at once, rounded up; at least one."""
     cores = float(usable_cores())
-    for folder in _folders(groups, ours, "cpu"):
+    for folder in group_folders("cpu", groups, ours):
         quota, _, period = (_read(folder / "cpu.max") or "max 100000").partition(" ")
         if quota == "max":
             quota = _read(folder / "cpu.cfs_quota_us") or "-1"
@@ -35,7 +35,7 @@ def cores_available(groups: Path = _GROUPS, ours: Path = _OURS) -> int:
 def memory_limit_bytes(groups: Path = _GROUPS, ours: Path = _OURS) -> int | None:
     """Return the smallest limit on our memory, or None when there is none."""
     limits = []
-    for folder in _folders(groups, ours, "memory"):
+    for folder in group_folders("memory", groups, ours):
         for name in ("memory.max", "memory.limit_in_bytes"):
             text = _read(folder / name) or ""
             if text.isdigit() and 0 < int(text) < _UNLIMITED_BYTES:
@@ -43,7 +43,7 @@ def memory_limit_bytes(groups: Path = _GROUPS, ours: Path = _OURS) -> int | None
     return min(limits, default=None)
 
 
-def _folders(groups: Path, ours: Path, controller: str) -> Iterator[Path]:
+def group_folders(controller: str, groups: Path = _GROUPS, ours: Path = _OURS) -> Iterator[Path]:
     """Yield the directories of our cgroup and its ancestors, in either version."""
     for line in (_read(ours) or "").splitlines():
         _, controllers, path = [*line.split(":", 2), "", ""][:3]

@@ -48,7 +48,7 @@ class WeightCache:
     def of(cls, model_folder: Path, layers: int) -> WeightCache | None:
         """Return the cache for loading this many layers of a model that this process trains."""
         folder = cache_of(model_folder)
-        return folder and cls(folder.path, is_mapped=folder.maps(layers))
+        return cls(folder.path, is_mapped=folder.maps(layers)) if folder else None
 
     def frozen(self, name: str, read: Callable[[], Tensor], bits: int, *, original: int) -> Tensor:
         """Return what `read` would, from the cache if possible. Raises DataError.

@@ -166,11 +166,10 @@ def _streamed_layers(residency: Residency, free_bytes: int, spare_bytes: int | N
     # A stage that can do without streaming is as fast as the pipeline's plan assumes.
     if residency.is_stage and residency.left_bytes(0, free_bytes) >= least:
         return 0
-    budgets = {n: residency.budget(n, free_bytes) for n in (0, *range(SLOTS + 1, layers + 1))}
+    counts = [0, *range(SLOTS + 1, layers + 1)]
+    budgets = {count: residency.budget(count, free_bytes) for count in counts}
     fitting = [count for count, budget in budgets.items() if budget >= least] or [layers]
     most = layers if spare_bytes is None else fitting[0] + spare_bytes // size
     times = {n: residency.token_seconds(n, budgets[n]) for n in fitting if n <= most}
     fastest = min(times.values())
-    return next(
-        n for n, seconds in times.items() if seconds <= fastest * (_TIE if n else _GAIN_MIN)
-    )
+    return min(n for n in times if times[n] <= fastest * (_TIE if n else _GAIN_MIN))

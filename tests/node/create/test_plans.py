@@ -11,10 +11,11 @@ from murmura.node.commands.cli.commands import train
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.digest import digest
 from murmura.node.commands.create.job_time import duration_advice
+from murmura.node.commands.create.streamed import check_disk
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.forecast.cards import card_named
-from murmura.node.stored.forecast.comparison import plans
+from murmura.node.stored.forecast.comparison import best_plan, plans
 from murmura.node.stored.forecast.hardware import FlopRate
 from murmura.node.stored.forecast.joining import RunState
 from murmura.node.stored.forecast.plan import plan_for
@@ -66,11 +67,51 @@ def test_train_shows_the_settings_and_warnings_with_its_own_options(job, machine
 )
 def test_better_hardware_never_gives_a_worse_plan(job, worse, better):
     before, after = cell(job, worse), cell(job, better)
+    if better != GROUP and after.machines > 1:  # the same number of each kind
+        after = plan(JOBS[job], MACHINES[better], members=before.machines)
     assert round(after.passes, 1) >= round(before.passes, 1)
     assert after.model.base_bits >= before.model.base_bits
     assert better == GROUP or after.machines <= before.machines
     is_faster = after.seconds / after.passes < before.seconds / before.passes
     assert is_faster or "no sooner than one" in warnings(after, Topic.MEMBERS)
+
+
+@pytest.mark.parametrize(
+    ("job", "machines"), [("30B mixture", 1), ("32B", 1), ("70B", 3), ("235B mixture", 6)]
+)
+def test_gaming_pcs_stream_what_their_cards_cannot_hold(job, machines):
+    planned = cell(f"{job}, 10,000 instructions", "3060")
+    assert planned.machines == machines
+    assert "streams frozen layers from host memory" in screen(planned)
+
+
+def test_a_streamed_mixture_gets_a_batch_that_hides_the_bus():
+    resident, streamed = (plan(MIXTURE, MACHINES[gpu]).run.training for gpu in ("4090", "3060"))
+    assert streamed.batch >= 2 * resident.batch
+    assert streamed.steps >= 200
+    assert plan(MIXTURE, MACHINES["3060"], batch=4).run.training.batch == 4
+
+
+@pytest.mark.parametrize(("rows", "mode"), [(2000, "pipeline"), (200_000, "collective")])
+def test_members_stream_if_the_job_repays_the_whole_download(rows, mode):
+    planned = plan(replace(MIXTURE, rows=rows), MACHINES["3060"], members=4, upload=20e6 / 8)
+    assert planned.run.mode == mode
+    streamed = plan(replace(MIXTURE, rows=rows), MACHINES["3060"]).run
+    hardware = planned.hardware
+    link = {"nodes": 4, "upload_bytes_s": hardware.upload_bytes_s, "seconds": 0}
+    found = plans(streamed, NodeConfig(), compute=hardware.compute, memory=hardware.memory, **link)
+    assert best_plan(found, streamed).mode == mode
+
+
+def test_too_little_memory_or_disk_for_streaming_is_refused_with_the_amounts():
+    small = machine_with("3060", gigabytes=8)
+    with pytest.raises(ConfigError, match=r"GB on the host, streaming.*and 6.8 GB on the host"):
+        plan(MIXTURE, small, mode="collective")
+    run = plan(MIXTURE, MACHINES["3060"]).run
+    found = MIXTURE.findings(replace(MACHINES["3060"], free_disk_bytes=50 * 10**9))
+    check_disk(run, found, downloads=False)
+    with pytest.raises(ConfigError, match=r"15.4 GB for its frozen layers and 61.1 GB.*has 50.0"):
+        check_disk(run, found, downloads=True)
 
 
 def test_the_gpu_decides_the_plan_and_not_the_cpu_beside_it():

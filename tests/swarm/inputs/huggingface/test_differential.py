@@ -97,6 +97,7 @@ def test_plain_prompts_get_bos_and_the_repetition_penalty(tmp_path, family):
 def test_packed_examples_share_their_prefix_and_nothing_else(kind):
     config = transformers.CONFIG_MAPPING[kind](
         vocab_size=20,
+        pad_token_id=0,
         hidden_size=16,
         intermediate_size=16,
         num_hidden_layers=2,
