@@ -81,6 +81,10 @@ class Forecast:
     streaming_host_bytes: int = 0
     """Replaces `host_bytes` if the layers are mapped files. It excludes those that are streamed."""
 
+    def resident(self) -> Forecast:
+        """Return the forecast for a node that does not stream."""
+        return replace(self, layers=0)
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Metric:

@@ -32,6 +32,7 @@ def with_references(part: Forecast, spec: GossipSpec, parameters: int) -> Foreca
         part,
         memory_bytes=part.memory_bytes + added,
         host_bytes=part.host_bytes and part.host_bytes + added,
+        streaming_host_bytes=part.streaming_host_bytes and part.streaming_host_bytes + added,
     )
 
 

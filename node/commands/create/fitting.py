@@ -108,10 +108,6 @@ def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> D
     return draft
 
 
-def _resident(part: Forecast) -> Forecast:
-    return replace(part, layers=0)
-
-
 def _merged(draft: Draft, remark: str, say: Say) -> Draft:
     say(Topic.MODEL.summary(f"The trained adapters are merged into a whole model {remark}"))
     merged = Commented(True, "exports are whole models, with the adapters merged in")
@@ -201,6 +197,7 @@ class Fitter:
       speeds: of each stage's machine; empty if they are equal.
       skips_8_bits: on a GPU, 8-bit frozen weights are several times as slow as 4-bit ones.
       takes_lean_experts: without stages, 16-bit experts are an option.
+      may_stream: a setup also fits if its frozen layers are streamed.
     """
 
     run_of: Callable[[Setup], RunSpec]
@@ -338,19 +335,22 @@ class Fitter:
 
     def _cost(self, run: RunSpec, cut: Cut) -> int:
         part = forecast_of(run, cut)
-        need = least_need(run, part if self.may_stream else _resident(part), self.machines[0])
+        need = least_need(run, self._as_allowed(part), self.machines[0])
         return need.host_bytes if self.may_stream else need.gpu_bytes or need.host_bytes
+
+    def _as_allowed(self, part: Forecast) -> Forecast:
+        return part if self.may_stream else part.resident()
 
     def _holds(self, run: RunSpec) -> bool:
         pairs = zip(forecasts(run), itertools.cycle(self.machines))
         return all(self._holds_part(run, part, machine) for part, machine in pairs)
 
     def _holds_part(self, run: RunSpec, part: Forecast, machine: Memory) -> bool:
-        return machine.holds(least_need(run, part if self.may_stream else _resident(part), machine))
+        return machine.holds(least_need(run, self._as_allowed(part), machine))
 
     def _shortfall(self, setup: Setup) -> str:
         run = self.run_of(setup)
-        parts = [part if self.may_stream else _resident(part) for part in forecasts(run)]
+        parts = [self._as_allowed(part) for part in forecasts(run)]
         return next(
             f"{'with ' + setup.flags if setup.flags else 'to train all parameters'},"
             f" {part.name} {describe_need(run, part, machine)}"

@@ -19,7 +19,7 @@ from murmura.node.errors import NodeError
 from murmura.node.modes import build_mode
 from murmura.node.services import Service
 from murmura.node.stored.amendments.keys import find_key
-from murmura.node.stored.forecast.memory import can_hold, fitting_stages
+from murmura.node.stored.forecast.memory import can_hold, fitting_stages, mapping_layers
 from murmura.node.stored.forecast.requirements import check_packages
 from murmura.node.stored.run.own_files import with_own_files
 from murmura.node.stored.run.start import start_lines
@@ -55,8 +55,9 @@ def build_services(participation: Participation) -> Iterable[Service]:
     from murmura.node.daemon.training.gpu_watch import open_watch  # loads torch
 
     run = _local_run(participation)
-    for line in start_lines(run, participation.membership.folder.parent, machine.config):
-        log.info("start: %s", line)
+    with mapping_layers(run, machine.config):
+        for line in start_lines(run, participation.membership.folder.parent):
+            log.info("start: %s", line)
     watches: list[Service] = []
     if gpu := open_watch(machine, run):
         watches.append(gpu)

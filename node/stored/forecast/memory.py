@@ -217,19 +217,26 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = N
 def gpu_shortage(spec: RunSpec, config: NodeConfig) -> str:
     """Say what a node lacks only because other programs used its GPU at startup; usually nothing."""
     free = local_memory(config)
-    whole = replace(free, gpu_bytes=max(free.gpu_bytes, gpu_total_bytes(config.device)))
-    parts = [part for part in _candidates(spec, config) if _fits(spec, part, whole)]
+    parts = _parts_on_idle_gpu(spec, config)
     if not parts or fits_gpu(spec, config, free.gpu_bytes):
         return ""
-    need = min(least_need(spec, part, whole).gpu_bytes for part in parts)
+    need = min(least_need(spec, part, replace(free, gpu_bytes=1)).gpu_bytes for part in parts)
     return f"other programs leave less than the {_text_of(need)} of GPU memory that the run needs"
 
 
 def fits_gpu(spec: RunSpec, config: NodeConfig, gpu_bytes: int) -> bool:
     """Tell whether a node could train the run if it started with this much free GPU memory."""
     memory = replace(local_memory(config), gpu_bytes=gpu_bytes)
-    parts = _candidates(spec, config)
+    parts = _parts_on_idle_gpu(spec, config) or _candidates(spec, config)
     return not parts or any(_fits(spec, part, memory) for part in parts)
+
+
+def _parts_on_idle_gpu(spec: RunSpec, config: NodeConfig) -> list[Forecast]:
+    """A node waits for other programs, rather than stream for good what its idle GPU would hold."""
+    free = local_memory(config)
+    idle = replace(free, gpu_bytes=max(free.gpu_bytes, gpu_total_bytes(config.device)))
+    parts = _held_parts(spec, config, idle)
+    return [part if streams(spec, part, idle) else part.resident() for part in parts]
 
 
 def largest_need(spec: RunSpec, memory: Memory, parts: tuple[Forecast, ...] = ()) -> Memory | None:

@@ -9,6 +9,7 @@ from typing import Final
 
 from murmura.node.stored.forecast.cards import Card
 from murmura.node.stored.forecast.memory import Memory, forecasts, least_need, streams
+from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.models.residency import Residency, Speeds
 from murmura.swarm.mode_info import Forecast
@@ -49,8 +50,10 @@ def _slowdown(run: RunSpec, part: Forecast, card: Card, memory: Memory) -> float
     if part.stage is None:
         residency = Residency.of_whole(run, model, is_mixed=card.products != "float32")
     else:
-        cut = stage_cut(run, part.stage)
-        residency = Residency.of_stage(run, model, cut, is_mixed=card.products == "bfloat16")
+        cut, samples = stage_cut(run, part.stage), pipeline_of(run).samples
+        residency = Residency.of_stage(
+            run, model, cut, samples, is_mixed=card.products == "bfloat16"
+        )
     speeds = Speeds(_PRODUCT_SPEEDUP * 1e12 * card.tflops, 1e9 * card.gb_s)
     spare_bytes = max(0, memory.host_bytes - least_need(run, part, memory).host_bytes) // 2
     streamed = residency.streamed_layers(memory.gpu_bytes, spare_bytes)

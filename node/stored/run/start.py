@@ -10,16 +10,14 @@ from typing import Any
 import msgpack
 
 from murmura.node.errors import ConfigError
-from murmura.node.machine.host.config import NodeConfig
 from murmura.node.modes import info_of
-from murmura.node.stored.forecast.memory import mapping_layers
 from murmura.node.stored.run.disk import stored_spec
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.swarm.runtime.state.start import StartMissingError, checkpoints_for, whole_here
 
 
-def start_lines(run: RunSpec, runs: Path, config: NodeConfig) -> list[str]:
+def start_lines(run: RunSpec, runs: Path) -> list[str]:
     """Describe the run's starting checkpoint. Raises ConfigError if it is incompatible.
 
     Loads torch if the whole checkpoint is here. `runs` has one subdirectory per run.
@@ -39,8 +37,7 @@ def start_lines(run: RunSpec, runs: Path, config: NodeConfig) -> list[str]:
         return [*lines, f"{error}: other members must have the missing files"]
     module, _, name = info_of(run.mode).check_start.partition(":")
     try:
-        with mapping_layers(run, config):  # the check builds the model
-            getattr(importlib.import_module(module), name)(run, whole)
+        getattr(importlib.import_module(module), name)(run, whole)
     except ValueError as error:
         raise ConfigError(
             f"start: {error}", "keep the model, optimizer and router of the source run"

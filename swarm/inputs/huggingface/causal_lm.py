@@ -107,7 +107,8 @@ class CausalLm(StageModule):
         return can_pack(self.network.config, length)
 
     def use_spare_memory(self, spare_bytes: int) -> None:
-        if 0 < self.widened_bytes <= _WIDENED_SHARE * spare_bytes and device_of(self).type == "cpu":
+        fits = 0 < self.widened_bytes <= _WIDENED_SHARE * spare_bytes
+        if fits and device_of(self).type == "cpu" and not self.streamed_layers:
             keep_widened(self.network)
 
     def compilable(self) -> list[nn.Module]:

@@ -106,12 +106,11 @@ def _streaming(network: Any, bits: int, nf4_parameters: int, target: Target) -> 
     if _HEADROOM * size <= room or bits > 16 or target.is_strict:
         return None
     counts = [sum(map(Tensor.numel, layer)) for layer in layer_matrices(network)]
-    weight_bits = FROZEN_BITS[bits] + nf4_parameters / max(1, nf4_parameters, sum(counts)) * (
-        NF4_BITS - FROZEN_BITS[bits]
-    )
-    layer_bytes = max(1, max(counts, default=0)) * weight_bits / 8
-    fixed = size - sum(counts) * weight_bits / 8 + SLOTS * layer_bytes
-    resident = int((_STREAMED_SHARE_MAX * room - fixed) // layer_bytes)
+    other_bytes = 2 * (sum(map(Tensor.numel, network.parameters())) - sum(counts))
+    if not counts or other_bytes >= size:
+        return None
+    layer_bytes = (size - other_bytes) / len(counts)
+    resident = int((_STREAMED_SHARE_MAX * room - other_bytes) // layer_bytes) - SLOTS
     layers = len(counts) - resident
     if resident < 0 or (device != "cpu" and _HEADROOM * layers * layer_bytes > target.host_bytes):
         return None

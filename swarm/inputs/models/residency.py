@@ -13,7 +13,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
-from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
 from murmura.swarm.inputs.models import footprint
@@ -91,9 +90,10 @@ class Residency:
         )
 
     @classmethod
-    def of_stage(cls, run: RunSpec, model: Transformer, cut: Cut, *, is_mixed: bool) -> Residency:
-        """The run sets a stage's microbatch, and the optimizer stays on the host."""
-        samples = pipeline_of(run).samples
+    def of_stage(
+        cls, run: RunSpec, model: Transformer, cut: Cut, samples: int, *, is_mixed: bool
+    ) -> Residency:
+        """The run sets the `samples` of a stage's microbatch, and its optimizer stays on the host."""
         return cls(
             model=model,
             cut=cut,

@@ -122,7 +122,8 @@ class HostedStage(HostedModule):
         module.sequence_weight = 1 / pipeline.sequences
         if model := run.model.transformer:
             is_mixed = tensor_core_dtype(torch.device(device)) == torch.bfloat16
-            residency = Residency.of_stage(run, model, stage_cut(run, stage), is_mixed=is_mixed)
+            cut = stage_cut(run, stage)
+            residency = Residency.of_stage(run, model, cut, pipeline.samples, is_mixed=is_mixed)
             stream(module, residency, device, spare_bytes)
         super().__init__(module, pipeline.optimizer, device=device, apart=device != "cpu")
         self._objective = stage_objective(run, module)

@@ -21,7 +21,7 @@ from murmura.protocols.run import run_from_plain
 RECORDED = Path(__file__).with_name("run_ids.txt")
 _MACHINE = {
     "murmura.node.machine.host.container.usable_cores": 4,
-    "murmura.node.machine.host.container._folders": (),
+    "murmura.node.machine.host.container.group_folders": (),
     "murmura.node.stored.forecast.memory.total_memory_bytes": 16 << 30,
     "secrets.token_hex": "c0ffee",
     # The recorded IDs include the hashes of the incomplete weights of `_write_model`.

@@ -65,10 +65,11 @@ def test_the_best_setup_that_fits_is_chosen_and_reported(size, flags):
 
 
 def test_explicit_choices_are_kept_and_the_error_names_flags_that_fit():
+    assert choose(4, rank=16, base_bits=16).flags == "--lora 16 --base-bits 16"  # it is streamed
     with pytest.raises(ConfigError) as caught:
-        choose(4, rank=16, base_bits=16)
+        choose(4, rank=16, base_bits=32)
     assert "--lora 16 --base-bits 8`" in caught.value.hint
-    assert "--lora 16 --base-bits 16 --stages 2`" in caught.value.hint
+    assert "--lora 16 --base-bits 32 --stages 3`" in caught.value.hint
     with pytest.raises(ConfigError) as caught:
         choose(16, pretrained=False)
     assert "--lora" not in caught.value.hint
@@ -126,7 +127,7 @@ def test_each_further_device_takes_host_memory(monkeypatch, devices):
     run, several = run_of(Setup()), NodeConfig(device=devices)
     (part,) = memory.forecasts(run)
     one, three = (
-        memory.least_need(run, part, memory._local_memory(config))
+        memory.least_need(run, part, memory.local_memory(config))
         for config in (NodeConfig(device=devices.partition(",")[0]), several)
     )
     assert three.gpu_bytes == one.gpu_bytes

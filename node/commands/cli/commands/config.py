@@ -94,7 +94,12 @@ def check(*, run_file: str | None, as_json: bool, node: ChosenNode) -> None:
     report: dict[str, Any] = {"schema_version": 1, "ok": True}
     if chosen := run_file or loaded.config.run:
         from murmura.node.modes import info_of
-        from murmura.node.stored.forecast.memory import check_fits, forecast_lines, forecast_reports
+        from murmura.node.stored.forecast.memory import (
+            check_fits,
+            forecast_lines,
+            forecast_reports,
+            mapping_layers,
+        )
         from murmura.node.stored.run.outline import with_outline
         from murmura.node.stored.run.start import start_lines
         from murmura.node.stored.run_file.reading import (
@@ -120,7 +125,8 @@ def check(*, run_file: str | None, as_json: bool, node: ChosenNode) -> None:
         with with_outline(spec) as local:
             check_data(local, data_place(replace(loaded.config, run=str(chosen))))
         report |= {"run_name": spec.name, "run_id": str(spec.run_id), "mode": spec.mode}
-        began = start_lines(spec, loaded.paths.state_dir / "runs", loaded.config)
+        with mapping_layers(spec, loaded.config):
+            began = start_lines(spec, loaded.paths.state_dir / "runs")
         report["doubts"] = warnings_about(spec)
         warned = [f"warning: {warning}" for warning in report["doubts"]]
         lines = [*warned, *began, *forecast_lines(spec, loaded.config)]
