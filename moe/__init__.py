@@ -12,7 +12,3 @@ placement    which node hosts each expert, and replicas
 result       the final model, leaving, and exports
 mode         combines these into a training mode; `script` does so for a user's own model
 """
-
-from murmura.protocols.earlier_names import redirect
-
-redirect(__name__)

@@ -23,7 +23,6 @@ Names are imported on first use, so that querying a node does not load torch.
 from __future__ import annotations
 
 import importlib
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from murmura.protocols.version import __version__ as __version__
@@ -96,11 +95,6 @@ _WHERE = {
     "script_run": ("murmura.node.commands.script.optimizer", "script_run"),
     "status_of": ("murmura.node.machine.light.ask", "status_of"),
 }
-
-# `murmura.pth` has not been read after `pip install --target`, or in a notebook that has just
-# installed the package. The hook is absent from a checkout that is not installed, and not needed there.
-with suppress(ModuleNotFoundError):
-    importlib.import_module("_murmura_import_hook")
 
 
 def __getattr__(name: str) -> Any:

@@ -7,7 +7,3 @@
 
 `http` has the web routes of the last two, and imports only the first two.
 """
-
-from murmura.protocols.earlier_names import redirect
-
-redirect(__name__)

@@ -9,7 +9,3 @@ whole_model  what the modes share in which every member has the whole model
 
 The modes are `collective`, `gossip`, `pipeline` and `routed`. The fifth is the package `moe`.
 """
-
-from murmura.protocols.earlier_names import redirect
-
-redirect(__name__)

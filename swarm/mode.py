@@ -17,7 +17,6 @@ import trio
 
 from murmura.protocols.answers import Answers
 from murmura.protocols.contributions.ledger import Ledger
-from murmura.protocols.earlier_names import formerly
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.links import IsRelayed, nobody_is_relayed
@@ -143,7 +142,6 @@ class CheckpointStore(Protocol):
         ...
 
 
-@formerly(wishes="options", life="lifecycle", keeper="checkpoints")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunContext:
     """The services and settings that a node provides to its mode, valid for the mode's lifetime."""

@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.contributions.ledger import Stepping
-from murmura.protocols.earlier_names import formerly
 from murmura.protocols.export_guard import ExportGuard
 from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import ModelSettings
-from murmura.swarm.runtime.planning.estimates import Estimate, Estimator, MemberSpeed
+from murmura.swarm.runtime.planning.estimates import Estimator, MemberSpeed
 from murmura.swarm.runtime.planning.estimates import MethodChoice as MethodChoice
 from murmura.swarm.runtime.planning.estimates import Scaling as Scaling
 from murmura.swarm.runtime.planning.estimates import StepLoad as StepLoad
-from murmura.swarm.runtime.planning.estimates import StepTime as StepTime
 from murmura.swarm.runtime.planning.tables import ModeTable, Table
 from murmura.swarm.runtime.units import Unit
 
@@ -148,7 +146,6 @@ UnusedSettings: TypeAlias = Iterator[tuple[str, tuple[str, ...], str]]
 """Yields a table, some of its keys, and the condition under which they are unused."""
 
 
-@formerly(check_wishes="check_node_options")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ModeInfo:
     """Describes a mode to the CLI and the node without importing torch.
@@ -271,31 +268,3 @@ class ModeInfo:
     """Whether a node that only hosts lacks a part of the model, and cannot fetch it."""
     check_export: str = ""
     """Hook that checks (run, parameters) before an offline export. Raises ExportError."""
-
-    # The earlier form of `estimate`. These hooks apply only to a mode without it.
-    load: Callable[[RunSpec, int], StepLoad] | None = None
-    """The cost of a step on N nodes. The other three hooks require it."""
-    step_time: Callable[[RunSpec, int, Sequence[float], float], StepTime] | None = None
-    """(run, nodes, `MemberSpeed.part_rates`, upload in bytes per second) -> `Estimate.step`."""
-    joining: Callable[[RunSpec, int, float, float], float | None] | None = None
-    """(run, nodes, seconds per step, upload in bytes per second) -> `Estimate.join_seconds`."""
-    scaling: Callable[[RunSpec, int, MemberSpeed], Scaling] | None = None
-    """Replaces the other three hooks if `shares_work` is true for the run."""
-
-    @property
-    def estimator(self) -> Estimator | None:
-        """`estimate`, or its equivalent from the earlier hooks; None if the mode has neither."""
-        return self.estimate or (self._estimate_from_load if self.load else None)
-
-    def _estimate_from_load(self, run: RunSpec, nodes: int, speed: MemberSpeed) -> Estimate:
-        assert self.load is not None
-        if self.scaling and self.shares_work(run):
-            return Estimate.of_shared_work(self.scaling(run, nodes, speed))
-        load = self.load(run, nodes)
-        upload = speed.upload_bytes_s
-        step = self.step_time(run, nodes, speed.part_rates, upload) if self.step_time else None
-        found = Estimate.of_steps(run, nodes, speed, load, step)
-        if self.joining is None:
-            return found
-        step_s = load.samples / found.samples_per_second
-        return replace(found, join_seconds=self.joining(run, nodes, step_s, upload))

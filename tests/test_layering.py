@@ -17,7 +17,6 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from murmura.protocols.earlier_names import MOVED, present_name
 from tests.kind_questions import PACKAGES, questions_in, questions_in_product
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -130,17 +129,11 @@ def _name_of(path: Path) -> str:
     return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
 
 
-def test_no_module_imports_an_earlier_name() -> None:
+def test_no_module_imports_a_package_by_its_directory() -> None:
     """A user's own `moe.py` would be imported in its place."""
     for path in _modules(*PACKAGES, "benchmarks", "examples", "testkit"):
         for module, _ in _imported_names(path):
             assert module.partition(".")[0] not in set(PACKAGES) - {"murmura"}, f"{path}: {module}"
-
-
-def test_the_project_uses_present_names_and_no_alias_hides_a_module() -> None:
-    for path in _modules(*PACKAGES, "benchmarks", "examples", "testkit"):
-        for name in (_name_of(path), *_imports(path, MOVED)):
-            assert present_name(name) is None, f"{path.relative_to(ROOT)}: {name}"
 
 
 def test_every_imported_library_is_declared_with_version_bounds() -> None:
@@ -290,7 +283,7 @@ def test_only_the_run_and_the_objectives_ask_which_objective_it_is() -> None:
     question = re.compile(
         r"teaches_preferences|import .*\b(Dpo|Rehearsing)\b|swarm\.training\.preferences"
     )
-    paths = set(_modules(*PACKAGES)) - {ROOT / "protocols/earlier_names.py"}  # it only lists names
+    paths = _modules(*PACKAGES)
     asking = {path.parent for path in paths if question.search(path.read_text("utf-8"))}
     assert asking == {
         ROOT / "protocols/run",

@@ -11,7 +11,7 @@ from murmura.protocols.collective.recipe import RECIPES, Budget
 from murmura.protocols.collective.traits import PLUG_IN, TRAITS, MethodTraits
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.learning import check_learns
-from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
+from murmura.protocols.run.traits import Feature, ModeTraits
 from murmura.protocols.schema import Fraction, Range, SchemaError, Size
 
 FRAGMENTS_MAX: Final = 256
@@ -24,7 +24,6 @@ VERIFIED_STEPS_MAX: Final = 10
 """
 
 
-@with_earlier_flags
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CollectiveSpec:
     """DiLoCo (arXiv:2311.08105): peers take local steps, then average their outer gradients.

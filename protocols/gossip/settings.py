@@ -9,13 +9,12 @@ from typing import Annotated, ClassVar, Literal, TypeAlias
 from murmura.protocols.gossip.topology import degree_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.learning import check_learns
-from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
+from murmura.protocols.run.traits import Feature, ModeTraits
 from murmura.protocols.schema import Fraction, Range, SchemaError
 
 PushCodec: TypeAlias = Literal["exact", "int8", "e3m0"]
 
 
-@with_earlier_flags
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GossipSpec:
     """Asynchronous gossip averaging with variance correction (arXiv:2404.04616)."""

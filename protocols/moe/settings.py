@@ -13,7 +13,7 @@ from murmura.protocols.moe.messages import STATED_MAX
 from murmura.protocols.moe.uid import DIMENSIONS_MAX, ExpertUID, Grid
 from murmura.protocols.run import ByteTransformerSpec, HuggingFaceSpec, RunSpec, ScriptExpertsSpec
 from murmura.protocols.run.model import Transformer
-from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
+from murmura.protocols.run.traits import Feature, ModeTraits
 from murmura.protocols.schema import Fraction, Natural, Range, SchemaError, Size
 
 COSINE_WIDTH: Final = 16
@@ -30,7 +30,6 @@ Router: TypeAlias = Literal["top-k", "x-moe", "compete"]
 Scores: TypeAlias = Literal["product", "cosine"]
 
 
-@with_earlier_flags
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MoeSpec:
     """Feed-forward experts distributed over the nodes (Learning@home, arXiv:2002.04013)."""

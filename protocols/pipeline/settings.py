@@ -13,13 +13,12 @@ from murmura.protocols.run.objective import Objective
 from murmura.protocols.run.optimizer import AdamWSpec
 from murmura.protocols.run.spec import RunSpec
 from murmura.protocols.run.training import RehearsalSpec
-from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
+from murmura.protocols.run.traits import Feature, ModeTraits
 from murmura.protocols.schema import Range, SchemaError, Size
 
 Activations: TypeAlias = Literal["exact", "bfloat16", "int8", "int4"]
 
 
-@with_earlier_flags
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PipelineSpec:
     """Pipeline parallelism over replicated stages (SWARM, arXiv:2301.11913)."""

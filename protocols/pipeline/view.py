@@ -262,9 +262,6 @@ class View:
             return []
         return [member.peer for member in self.replicas(stage) if member.since == index]
 
-    newcomers = joiners
-    """Its name in an earlier release."""
-
     def staffed(self, stages: int, replicas: int = 1) -> bool:
         """Return whether every stage has at least `replicas` members."""
         return len(self._by_stage) >= stages and self._fewest >= replicas

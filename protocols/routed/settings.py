@@ -6,13 +6,12 @@ from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
 from murmura.protocols.run import RunSpec
-from murmura.protocols.run.traits import Feature, ModeTraits, with_earlier_flags
+from murmura.protocols.run.traits import Feature, ModeTraits
 from murmura.protocols.schema import Range, SchemaError
 
 EXPERTS_MAX: Final = 256
 
 
-@with_earlier_flags
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoutedSpec:
     """Each member trains a LoRA expert on its own data, and a router picks one for each prompt."""

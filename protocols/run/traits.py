@@ -7,11 +7,10 @@ of modes, and of the exceptions in the contract test.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any, Final
+from typing import Final
 
-from murmura.protocols.earlier_names import ClassT
 from murmura.protocols.run.tables import TABLES
 
 
@@ -68,14 +67,6 @@ class ModeTraits:
         return f"a run of mode {mode} cannot {feature.value}: {self.lacks[feature]}"
 
 
-_EARLIER_FLAGS: Final = {
-    "CAN_START": Feature.START,
-    "CAN_VERIFY": Feature.VERIFICATION,
-    "KEEPS_DATA_LOCAL": Feature.OWN_DATA,
-    "SHARES_STEPS": Feature.REWIND,
-}
-"""The class attributes with which tables declared features up to version 0.3."""
-_UNDECLARED: Final = "the mode does not declare it"
 _WITHOUT_TRAITS: Final = ModeTraits(
     lacks=dict.fromkeys(
         (
@@ -85,41 +76,21 @@ _WITHOUT_TRAITS: Final = ModeTraits(
             Feature.SHARDS,
             Feature.PREFERENCES,
             Feature.ADAPTERS,
-            *_EARLIER_FLAGS.values(),
+            Feature.START,
+            Feature.VERIFICATION,
+            Feature.OWN_DATA,
+            Feature.REWIND,
         ),
-        _UNDECLARED,
+        "the mode does not declare it",
     )
 )
 
 
 def traits_of(mode: str) -> ModeTraits:
     """Return what a registered mode declares. `RunSpec.traits` also considers a run's settings."""
-    traits = _WITHOUT_TRAITS
-    for table in reversed(TABLES[mode].__mro__):
-        traits = _declared_in(vars(table), traits)
-    return traits
-
-
-def _declared_in(attributes: Mapping[str, Any], inherited: ModeTraits) -> ModeTraits:
-    """A class's own declarations, in either form, replace those of its bases."""
-    traits: ModeTraits = attributes.get("TRAITS", inherited)
-    lacks = dict(traits.lacks)
-    for flag, feature in _EARLIER_FLAGS.items():
-        if attributes.get(flag, traits.has(feature)):
-            lacks.pop(feature, None)
-        else:
-            lacks.setdefault(feature, _UNDECLARED)
-    return replace(traits, lacks=lacks)
+    return getattr(TABLES[mode], "TRAITS", _WITHOUT_TRAITS)
 
 
 def modes_with(*features: Feature) -> tuple[str, ...]:
     """Name the registered modes that have all of these features."""
     return tuple(mode for mode in TABLES if all(map(traits_of(mode).has, features)))
-
-
-def with_earlier_flags(table: ClassT) -> ClassT:
-    """Derive a released table's earlier class attributes from its traits."""
-    for flag, feature in _EARLIER_FLAGS.items():
-        if vars(table)["TRAITS"].has(feature):
-            setattr(table, flag, True)
-    return table

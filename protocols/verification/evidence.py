@@ -19,7 +19,6 @@ from typing import Annotated, Final, TypeAlias
 import msgpack
 
 from murmura.protocols.averaging.messages import MEMBERS_MAX, MemberIndex
-from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID, RunID
@@ -86,7 +85,6 @@ _TAGS: Final[dict[str, type[Evidence]]] = {"contradiction": Contradiction, "judg
 _CODEC: Final = Tagged[Evidence]("evidence", _TAGS)
 
 
-@formerly(liar="offender")
 @dataclass(frozen=True, slots=True)
 class Proven:
     """The conclusion of verified evidence."""

@@ -8,7 +8,7 @@ from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import RunSpec
 from murmura.swarm.gossip.defaults import DEFAULT_TABLE
 from murmura.swarm.gossip.forecast import forecast
-from murmura.swarm.gossip.timing import estimate, load, scaling
+from murmura.swarm.gossip.timing import estimate
 from murmura.swarm.mode_info import EXPORT_OPTIONS, Metric, ModeInfo, UnusedSettings
 from murmura.swarm.runtime.units import Unit
 from murmura.swarm.whole_model.info import DEVICE_METRICS, check_data, check_node_options
@@ -86,7 +86,4 @@ INFO: Final = ModeInfo(
         "consensus": "write the mean of this peer's model and its neighbours' newest models",
         **EXPORT_OPTIONS,
     },
-    # For programs that read the earlier hooks from this example.
-    load=load,
-    scaling=scaling,
 )

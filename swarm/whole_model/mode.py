@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar, cast
+from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 
 import trio
 from torch import Tensor
@@ -43,11 +43,6 @@ from murmura.swarm.training.learner.task import (
     Task,
     task_without_data,
 )
-from murmura.swarm.whole_model.earlier_hooks import (
-    accept_earlier_hooks,
-    builds_own_learner,
-    keep_earlier_attributes,
-)
 from murmura.swarm.whole_model.local_training import LocalTraining
 from murmura.swarm.whole_model.out_of_memory import LEAVE_S
 from murmura.swarm.whole_model.peer import RunBatch, WholeModelPeer
@@ -76,8 +71,6 @@ ModelT = TypeVar("ModelT", bound=HasLearner)
 PeerT = TypeVar("PeerT", bound=WholeModelPeer[Any, Any])
 
 
-@keep_earlier_attributes
-@accept_earlier_hooks
 class WholeModelMode(Generic[ModelT, PeerT]):
     """One run on this node."""
 
@@ -89,10 +82,6 @@ class WholeModelMode(Generic[ModelT, PeerT]):
     """A member is forgotten when the DHT has not listed it for this long."""
     _run_batch: RunBatch | None = None
     """Runs a training step, if the compute thread does not."""
-
-    def __init_subclass__(cls, **options: Any) -> None:
-        super().__init_subclass__(**options)
-        accept_earlier_hooks(cls)
 
     def __init__(self, context: RunContext) -> None:
         self._context = context
@@ -172,13 +161,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         return learner
 
     async def _load_model(self, task: Task, batches: Batches, resources: Resources) -> None:
-        if builds_own_learner(type(self)._open_model):
-            model = await cast("Any", self._open_model)(task, batches, resources)
-            learner: Learner = model.learner
-        else:
-            learner = await self._new_learner(task, batches, resources)
-            model = await self._open_model(learner, resources)
-        self._model = model
+        learner = await self._new_learner(task, batches, resources)
+        self._model = await self._open_model(learner, resources)
         self._local.learner = learner
 
     # --- running ---

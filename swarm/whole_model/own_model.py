@@ -9,7 +9,6 @@ from typing import Final
 
 from torch import Tensor
 
-from murmura.protocols.earlier_names import formerly
 from murmura.swarm.mode import CheckpointStore, RunContext
 from murmura.swarm.runtime.hosting import spool
 from murmura.swarm.runtime.hosting.compute import ComputeThread
@@ -23,7 +22,6 @@ log = logging.getLogger(__name__)
 _FUTURE: Final = "its version is beyond the end of the run"
 
 
-@formerly(keeper="checkpoints")
 class OwnModel:
     """Saves and resumes one checkpoint part across restarts.
 

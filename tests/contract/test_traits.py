@@ -2,7 +2,6 @@
 
 import re
 from dataclasses import dataclass
-from typing import ClassVar
 
 import pytest
 
@@ -94,16 +93,15 @@ def test_a_collective_run_has_shards_only_with_a_recipe():
         run_from_plain(run_using("collective", Feature.SHARDS) | {"collective": {}})
 
 
-def test_tables_keep_their_earlier_flags(monkeypatch):
+def test_a_table_without_traits_lacks_what_needs_its_cooperation(monkeypatch):
     @dataclass(frozen=True)
-    class EarlierSpec:
-        CAN_START: ClassVar[bool] = True
+    class BareSpec:
+        pass
 
-    monkeypatch.setitem(TABLES._shapes, "earlier", EarlierSpec)
-    assert run_from_plain(run_using("earlier", Feature.START)).first_step == 1
-    with pytest.raises(SchemaError, match="does not declare it"):
-        run_from_plain(run_using("earlier", Feature.OWN_DATA))
-    assert GossipSpec.KEEPS_DATA_LOCAL
+    monkeypatch.setitem(TABLES._shapes, "bare", BareSpec)
+    for feature in (Feature.START, Feature.OWN_DATA):
+        with pytest.raises(SchemaError, match="does not declare it"):
+            run_from_plain(run_using("bare", feature))
 
 
 def test_a_table_can_lack_a_feature_of_its_base_class(monkeypatch):

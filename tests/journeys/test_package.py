@@ -24,9 +24,9 @@ def contents(wheel):
 def test_the_wheel_claims_only_murmura_names_and_is_typed(wheel):
     names = contents(wheel)
     assert {name.partition("/")[0] for name in names} == {
-        "murmura", "murmura.pth", "_murmura_import_hook.py",
+        "murmura",
         f"murmura-{murmura.__version__}.dist-info",
-    }  # fmt: skip
+    }
     assert "murmura/py.typed" in names
     for name in ("LICENSE", "uPlot.iife.min.js", "uPlot.min.css"):
         assert f"murmura/node/http/page/uplot/{name}" in names
@@ -42,7 +42,7 @@ def test_the_source_distribution_builds_the_same_wheel(wheel, tmp_path):
 
 
 def test_there_is_one_version_number(machines):
-    for command in ("murmura version", "python -m murmura version", "python -m node.cli version"):
+    for command in ("murmura version", "python -m murmura version"):
         assert machines[0].run(command).split()[1] == murmura.__version__
     assert f"build {build_id()}" in machines[0].run("murmura version")
     paths = (path for name in ("deploy", ".github") for path in (REPOSITORY / name).rglob("*"))
@@ -52,11 +52,10 @@ def test_there_is_one_version_number(machines):
     assert re.search(r"## (\S+)", changelog)[1] == murmura.__version__
 
 
-def test_old_imports_give_the_installed_modules(machines, installed):
-    (machines[0].home / "node").mkdir()  # a state directory, which Python takes for a package
-    names = [name.removeprefix("murmura.").partition(":") for name in recorded()]
+def test_the_stable_names_are_in_the_installed_modules(machines, installed):
+    names = [name.partition(":") for name in recorded()]
     imports = (f"from {module} import {name}\n" for module, _, name in names if "." not in name)
-    check = "import murmura, swarm.mode\nassert join is murmura.join\nprint(swarm.mode.__file__)"
+    check = "import murmura.swarm.mode\nprint(murmura.swarm.mode.__file__)"
     assert machines[0].run_python("".join(imports) + check).startswith(str(installed.parent))
 
 
@@ -73,6 +72,6 @@ def test_the_modules_of_a_user_win_and_the_api_still_loads(machines):
     assert printed.split() == ["user"] * 4
 
 
-def test_other_programs_load_only_the_hook(machines):
+def test_other_programs_load_nothing_of_it(machines):
     code = "import sys; print(*(name for name in sys.modules if 'murmura' in name))"
-    assert machines[0].run_python(code).split() == ["_murmura_import_hook"]
+    assert machines[0].run_python(code).split() == []

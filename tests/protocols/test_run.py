@@ -29,6 +29,7 @@ from murmura.protocols.run import (
     run_from_plain,
     start_digest,
 )
+from murmura.protocols.run.traits import Feature, ModeTraits
 from murmura.protocols.schema import SchemaError
 
 SPEC = RunSpec(name="try", data=TextSpec(pattern="{stdlib}/**/*.py", sha256="0" * 64))
@@ -188,7 +189,7 @@ def test_a_start_that_cannot_be_is_refused(change: dict[str, object], problem: s
 def test_a_mode_that_cannot_start_from_a_checkpoint_says_so(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(MoeSpec, "CAN_START", False)
+    monkeypatch.setattr(MoeSpec, "TRAITS", ModeTraits(lacks={Feature.START: "it has no way to"}))
     plain = {"name": "try", "mode": "moe", "data": {"pattern": "t", "sha256": "0" * 64}}
     with pytest.raises(SchemaError, match="start: a run of mode moe cannot start from a check"):
         run_from_plain({**plain, "start": START})

@@ -95,7 +95,7 @@ def _costs(run: RunSpec, state: RunState, config: NodeConfig, storage: Storage) 
     if needs:
         yield " ".join(needs)
     info = info_of(run.mode)
-    if info.estimator and run.model.transformer:
+    if info.estimate and run.model.transformer:
         nodes = max(state.trainers + 1, info.nodes_to_start(run))
         hardware = measured_node(config, run.model.transformer.width)
         found = estimate(run, hardware, nodes)

@@ -23,7 +23,7 @@ _SAVED_S_MIN: Final = 60.0
 
 def faster_mode_warning(run: RunSpec, choices: Choices, found: Findings) -> Iterator[Note]:
     """Yield at most one line. With members' own data, the modes do not compare by speed alone."""
-    if choices.own_data or info_of(run.mode).estimator is None:
+    if choices.own_data or info_of(run.mode).estimate is None:
         return
     nodes = choices.member_count(run)
     others = _alternatives(run, choices, nodes)

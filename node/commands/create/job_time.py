@@ -32,10 +32,10 @@ def duration_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator
     compute = choices.compute(found.machine)
     hardware = timed_hardware(choices, found.machine, model.width)
     info = info_of(run.mode)
-    needed = info.nodes_to_start(run) if info.estimator else 1
+    needed = info.nodes_to_start(run) if info.estimate else 1
     nodes = max(needed, choices.members, choices.expect)
     cases = [f"{_duration(run, hardware, 1)} on {compute.one}"] if needed <= 1 else []
-    if info.estimator and (needed > 1 or not choices.own_data):
+    if info.estimate and (needed > 1 or not choices.own_data):
         cases.append(_in_group(run, hardware, max(2, nodes)))
     yield Topic.TIME.summary(f"Time for the whole job: about {'; '.join(cases)}")
     if run.model.published and not run.model.folder:
@@ -70,7 +70,7 @@ def timed_hardware(choices: Choices, founder: FounderMachine, width: int) -> Har
 
 def whole_job_seconds(run: RunSpec, hardware: Hardware, nodes: int) -> float:
     """Return the time from the command to its exit, in any mode."""
-    if info_of(run.mode).estimator:
+    if info_of(run.mode).estimate:
         training_s = estimate(run, hardware, nodes).seconds
     else:
         training_s = run.training.steps * hardware.speed(run).step_s(run.training.batch)

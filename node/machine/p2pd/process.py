@@ -19,7 +19,7 @@ import trio
 from murmura.node.errors import ConfigError, NodeError
 from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.machine.p2pd.addresses import check_can_listen
-from murmura.node.machine.p2pd.binary import find_p2pd as find_p2pd
+from murmura.node.machine.p2pd.binary import find_p2pd
 from murmura.node.machine.p2pd.client import ControlClient, P2pdGoneError
 from murmura.node.machine.p2pd.memory import DEFAULT_BYTES_MAX, collector_environment
 from murmura.protocols.ids import PeerID

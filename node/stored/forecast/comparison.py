@@ -61,7 +61,7 @@ def plans(
       compute: a stated speed. It replaces the benchmark, so neither the model nor the data is read.
       memory: as in `Hardware`.
     """
-    if info_of(run.mode).estimator is None:
+    if info_of(run.mode).estimate is None:
         raise ConfigError(f"there is no forecast for runs of mode {run.mode}")
     if run.data.is_scripted:
         raise ConfigError("there is no forecast for a model that a script trains")

@@ -32,7 +32,7 @@ def in_other_modes(run: RunSpec, nodes: int = _STAGES) -> Iterator[RunSpec | str
     del plain["table"]
     work = _workload(run, nodes)
     for mode, info in MODES.items():
-        if mode == run.mode or info.estimator is None or (mode == "moe" and not _is_mixture(run)):
+        if mode == run.mode or info.estimate is None or (mode == "moe" and not _is_mixture(run)):
             continue
         own = work
         changed: dict[str, Any] = {"mode": mode}

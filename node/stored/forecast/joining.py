@@ -33,12 +33,12 @@ class Prospect:
 def prospect(run: RunSpec, speed: MemberSpeed, state: RunState) -> Prospect:
     """The run's mode must have an estimator, and the run enough members to train."""
     info = info_of(run.mode)
-    assert info.estimator is not None
+    assert info.estimate is not None
     members = max(state.trainers, info.nodes_to_start(run))
     steps = max(1, run.training.steps - run.first_step)
     left = min(1.0, max(0, run.training.steps - state.step) / steps)
-    present = info.estimator(run, members, speed)
-    grown = info.estimator(run, members + 1, speed)
+    present = info.estimate(run, members, speed)
+    grown = info.estimate(run, members + 1, speed)
     present_s = left * present.seconds
     grown_s = seconds_with_joiner(present_s, left * grown.seconds, present.join_seconds or 0.0)
     saves = saved_share(present_s, grown_s)
@@ -54,7 +54,7 @@ def another_machine_saves(run: RunSpec, progress: Progress) -> float | None:
     """Forecast that from this node's speed and a home's link. None if it cannot be told."""
     info = info_of(run.mode)
     rate = progress.samples_per_second
-    is_forecast = info.estimator and run.model.transformer and info.shares_work(run)
+    is_forecast = info.estimate and run.model.transformer and info.shares_work(run)
     if not (rate and is_forecast) or info.stages(run) or progress.finished:
         return None
     speed = MemberSpeed(1 / rate, 0.0, ASSUMED_UPLOAD_BYTES_S, (rate,))

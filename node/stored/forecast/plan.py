@@ -61,7 +61,7 @@ class Plan:
 
 def estimate(run: RunSpec, hardware: Hardware, nodes: int) -> Estimate:
     """Return the estimate of the run's mode, which must have an estimator."""
-    estimator = info_of(run.mode).estimator
+    estimator = info_of(run.mode).estimate
     assert estimator is not None
     return estimator(run, nodes, hardware.speed(run))
 

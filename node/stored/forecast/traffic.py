@@ -24,10 +24,10 @@ def expected_traffic(run: RunSpec, config: NodeConfig) -> str:
     if not (config.host or config.train):
         return "the files that this node serves, and what it relays"
     info = info_of(run.mode)
-    if info.estimator is None and not run.traits.has(Feature.SHARED_MODEL):
+    if info.estimate is None and not run.traits.has(Feature.SHARED_MODEL):
         return "almost none per day of training; each member's finished work is exchanged once"
     hardware = Hardware.of_node(config)
-    if info.estimator is None or run.model.transformer is None:
+    if info.estimate is None or run.model.transformer is None:
         most = _rough_size(2 * hardware.upload_bytes_s * DAY_S)
         return f"no forecast for this model; up to {most} per day with {hardware.link}"
     nodes = expected_members(run)

@@ -11,7 +11,6 @@ from typing import Final
 
 from murmura.node.errors import BusyError
 from murmura.node.machine.host.restart_mark import mark_age_s
-from murmura.node.machine.host.restart_mark import mark_restart as mark_restart  # a released name
 
 _RESTART_S: Final = 300.0
 """An older mark is from a node that was killed while it restarted."""

@@ -160,9 +160,6 @@ class Leases:
         self._give(now_s, trainer, chosen)
         return chosen, self._generation, bool(fresh)
 
-    deal = assign
-    """Its name in an earlier release."""
-
     def _give(self, now_s: float, trainer: PeerID, chosen: int) -> None:
         if chosen & self._held_by_any:
             for other, ids in self._held.items():

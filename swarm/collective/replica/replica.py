@@ -17,7 +17,6 @@ from murmura.protocols.collective.plan import OuterRates, Plan, from_bytes_untru
 from murmura.protocols.collective.rounds import FIRST_HASH, Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.traits import PLUG_IN
-from murmura.protocols.earlier_names import formerly
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.methods.base import OuterMethod
@@ -34,7 +33,6 @@ from murmura.swarm.training.learner.task import Evaluation
 _ANCESTRY: Final = "ancestry"
 
 
-@formerly(room_bytes="spare_bytes", difference="outer_gradient", goes_on="resume_local")
 class Replica:
     """Holds the local model and the outer state of one peer.
 

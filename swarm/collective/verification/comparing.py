@@ -15,8 +15,7 @@ from murmura.protocols.formats import NIL
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.audit import KEPT_MAX
-from murmura.protocols.verification.events import Check
-from murmura.protocols.verification.events import Outcome as Outcome
+from murmura.protocols.verification.events import Check, Outcome
 from murmura.protocols.verification.messages import (
     MESSAGES,
     ChunkWanted,

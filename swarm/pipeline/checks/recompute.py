@@ -15,7 +15,6 @@ from typing import Final, Protocol
 import trio
 from torch import Tensor
 
-from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import WorkCall, WorkReply
@@ -47,7 +46,6 @@ class LocalTrainer(Protocol):
     ) -> tuple[WorkReply, EncodedTensor]: ...
 
 
-@formerly(shell="trainer")
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Replay:
     """Recomputes the microbatches of one step. Route n passes through the n-th replica of each other stage."""

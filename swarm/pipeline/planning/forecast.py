@@ -10,7 +10,7 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.models import footprint
 from murmura.swarm.inputs.models.cut import Cut
-from murmura.swarm.inputs.models.footprint import parameters_of as parameters_of
+from murmura.swarm.inputs.models.footprint import parameters_of
 from murmura.swarm.mode_info import Forecast
 from murmura.swarm.pipeline.transfer.shapes import sent_bytes_max, stage_cut
 

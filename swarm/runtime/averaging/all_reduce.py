@@ -51,7 +51,6 @@ from murmura.protocols.core import (
     Send,
     Tick,
 )
-from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
@@ -190,7 +189,6 @@ class _Held:
     count: Bytes = field(default_factory=Bytes)
 
 
-@formerly(notary="committer")
 class Averager:
     """Averages vectors with the other peers of a run.
 

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 import trio
 
-from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import FrameKind, Limits, encode_frame
 from murmura.protocols.handshake import (
@@ -44,7 +43,6 @@ class CallerStatistics:
     casts_waiting: int
 
 
-@formerly(lulls="call_pauses")
 class Caller:
     """Calls peers' services under one Hello. Use only from the event loop.
 

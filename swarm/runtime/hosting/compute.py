@@ -26,7 +26,6 @@ from typing import Any, Final, TypeVar, cast
 import outcome
 import trio
 
-from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import LocalProtocolError
 from murmura.swarm.runtime.hosting.batching import BatchQueue, Task, Urgency
 from murmura.swarm.runtime.hosting.errors import BusyError, ClosedError, StepInterruptedError
@@ -68,7 +67,6 @@ class _Job(Task):
     asked_s: float
 
 
-@formerly(room_bytes="spare_bytes")
 class ComputeThread(AbstractAsyncContextManager["ComputeThread"]):
     """Use as `async with ComputeThread(...) as compute: await compute.run(fn, ...)`.
 

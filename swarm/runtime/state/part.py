@@ -53,10 +53,3 @@ class Part:
     """Returns the parts whose present state it continues. Without their checkpoints, its own is useless."""
     cadence_bytes: int = 0
     """The size that spaces its checkpoints, if parts of unequal size must agree. 0: the node's total."""
-
-    def __post_init__(self) -> None:
-        """Accept `cadence_bytes` in its earlier position, which is now that of `base`."""
-        given: object = self.base
-        if isinstance(given, int):
-            object.__setattr__(self, "cadence_bytes", given)
-            object.__setattr__(self, "base", tuple)

@@ -13,7 +13,6 @@ from typing import ClassVar, Final, TypeVar, cast
 import torch
 from torch import Tensor
 
-from murmura.protocols.earlier_names import formerly
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.optimizer import MuonSpec
 from murmura.protocols.run.quota import Quota
@@ -41,7 +40,6 @@ _LATE_WARMUP_STEPS: Final = 8
 _PROPORTIONAL_SHARE_MIN: Final = 0.1
 
 
-@formerly(room_bytes="spare_bytes")
 class Learner:
     """A model, its optimizer and schedule, and the batches it learns from.
 

@@ -13,17 +13,13 @@ from murmura.node.commands.create.drafting import draft_run
 from murmura.node.commands.create.job_time import duration_advice
 from murmura.node.commands.create.members import efficiency_advice
 from murmura.node.machine.host.config import NodeConfig
-from murmura.node.modes import info_of
 from murmura.node.stored.forecast.comparison import plans
 from murmura.node.stored.forecast.equivalents import in_other_modes
-from murmura.node.stored.forecast.hardware import FlopRate, Hardware
-from murmura.node.stored.forecast.plan import estimate
+from murmura.node.stored.forecast.hardware import FlopRate
 from murmura.node.stored.forecast.traffic import expected_traffic
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import MixtureSpec
 from murmura.protocols.shown import duration
-from murmura.swarm.collective import timing as collective
-from murmura.swarm.pipeline.planning import timing as pipeline
 from testkit.node.create.findings import findings
 
 DENSE = HuggingFaceSpec(
@@ -145,26 +141,6 @@ def test_plan_takes_a_speed_and_a_memory_size_for_each_stage(planned):
 )
 def test_plan_refuses_contradictory_hardware(planned, flags, problem):
     assert problem in planned(drafted("pipeline"), flags, exit_codes.USAGE)
-
-
-@pytest.mark.parametrize(
-    ("mode", "own_data"), [("collective", False), ("collective", True), ("pipeline", False)]
-)
-def test_the_earlier_hooks_of_a_mode_give_the_same_estimate(mode, own_data):
-    hooks = {
-        "collective": {
-            "load": collective.load,
-            "joining": collective.joining,
-            "scaling": collective.scaling,
-        },
-        "pipeline": {"load": pipeline.load, "step_time": pipeline.step_time},
-    }
-    earlier = replace(info_of(mode), estimate=None, **hooks[mode])
-    run = drafted(mode, own_data=own_data).run()
-    if mode == "pipeline":  # those hooks cannot describe spares
-        run = replace(run, table=replace(run.table, spares=False))
-    hardware = Hardware(FlopRate.of_cpu(4))
-    assert earlier.estimator(run, 4, hardware.speed(run)) == estimate(run, hardware, 4)
 
 
 def test_all_modes_are_compared_with_the_same_single_machine():

@@ -37,7 +37,6 @@ OF_LINUX_FEATURES = {
     "node/commands/cli/as_node_user.py": "`node_user` refuses other systems",
     "node/machine/host/mounts.py": "`node_user` refuses other systems",
     "node/machine/host/container.py": "cgroups, which may be absent",
-    "node/machine/p2pd/launch.py": "a released script, which no node uses",
     "node/machine/lifecycle/notices.py": "a cloud's firmware, which may be absent",
 }
 
