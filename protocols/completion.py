@@ -18,7 +18,7 @@ from murmura.protocols.untrusted import decoder_of
 
 SERVICE: Final = "completion"
 REQUEST: Final = {"final": True}
-"""Asks for `CompletionReport.final` too, which releases before 0.9 would reject."""
+"""Without it, releases 0.11 and 0.12 omit `CompletionReport.final`."""
 _SERVING_BYTES_S: Final = 4096.0
 """A node that uploads more than this is serving a download. Polls take far less."""
 _RENEWALS_MAX: Final = 36
@@ -26,7 +26,7 @@ _RENEWALS_MAX: Final = 36
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CompletionReport:
-    """A node's reply to the request `{}` or `REQUEST`."""
+    """A node's reply to `REQUEST`."""
 
     phase: RunID | None = None
     """None until the node knows its run."""

@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import dataclasses
 import hmac
+import re
 from typing import Any, Final
 
 import msgpack
 
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.replies import WIRE_VERSION, ErrorReply, Hello, Welcome
+from murmura.protocols.replies import SOFTWARE_VERSION, WIRE_VERSION, ErrorReply, Hello, Welcome
 from murmura.protocols.untrusted import decode_untrusted, decoder_of
 
 _PROOF_CONTEXT: Final = "murmura hello"
+_OLDEST: Final = (0, 11)
+"""The oldest release that can share a run with this one."""
 
 
 def protocol_of(service: str) -> str:
@@ -69,8 +72,20 @@ def check_hello(
     return None
 
 
+def check_release(software: str) -> ErrorReply | None:
+    """Return the refusal for a peer whose release is too old. Text without a version is accepted."""
+    found = re.match(r"([0-9]+)\.([0-9]+)\.[0-9]+", software)
+    if found is None or (int(found[1]), int(found[2])) >= _OLDEST:
+        return None
+    reason = (
+        f"Murmura {found[0]} cannot share a run with {SOFTWARE_VERSION}:"
+        f" upgrade it to {_OLDEST[0]}.{_OLDEST[1]}.0 or later"
+    )
+    return ErrorReply(code="wrong-version", reason=reason)
+
+
 def decode_hello_untrusted(message: Any) -> Hello | ErrorReply:
-    """Decode the opener's first message. Another wire version is refused, but not blamed.
+    """Decode the opener's first message. Another wire version or an old release is refused, not blamed.
 
     The version is checked first, since another version may have keys that this one does not know.
     """
@@ -80,7 +95,8 @@ def decode_hello_untrusted(message: Any) -> Hello | ErrorReply:
             f"this node speaks wire version {WIRE_VERSION}, not {min(max(version, -1), 1 << 16)}"
         )
         return ErrorReply(code="wrong-version", reason=reason)
-    return decode_untrusted(Hello, message)
+    hello = decode_untrusted(Hello, message)
+    return check_release(hello.software) or hello
 
 
 decode_welcome_untrusted = decoder_of(Welcome)

@@ -134,7 +134,7 @@ class Ending:
 
     def _decide(self, *, can_seal: bool) -> FinalName | Literal["seal"] | None:
         own = self._members.own()
-        reports = {**self._training.unfinished_neighbours(), **self._members.reports}
+        reports = self._members.reports
         now_s = trio.current_time()
         refused = set(filter(self._training.refuses, reports))
         return self.agreement.decide(now_s, own, reports, can_seal=can_seal, refused=refused)

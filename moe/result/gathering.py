@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from contextlib import suppress
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -12,6 +11,7 @@ import trio
 from torch import Tensor
 
 from murmura.moe.calls.peer import ExpertPeer
+from murmura.moe.calls.server import Expert
 from murmura.moe.placement.placing import ExpertPlacing
 from murmura.moe.storage.disk import parameters_name, parameters_part, part_name, part_of
 from murmura.protocols.errors import RemoteProtocolError
@@ -21,9 +21,9 @@ from murmura.protocols.moe.uid import ExpertUID
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GossipPeer
 from murmura.swarm.mode import ExportRefusedError, RunContext
-from murmura.swarm.results.export.stored_model import parameters_of
 from murmura.swarm.runtime.hosting.module import PARAMETERS
 from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.part import Part
 from murmura.swarm.runtime.state.snapshot import expected_specs
 from murmura.swarm.runtime.state.transfer import Fetch, FetchError
 
@@ -56,11 +56,22 @@ class LiveExperts:
 
     async def state(self, uid: ExpertUID, tries: int = _TRIES) -> tuple[int, Mapping[str, Tensor]]:
         """Return an expert's step count and state from its host. Raises ExportRefusedError."""
+        return await self._read(uid, part_of, part_name(uid), self.placing.expected, tries)
+
+    async def parameters(self, uid: ExpertUID) -> tuple[int, Mapping[str, Tensor]]:
+        """Like `state`, for the parameters."""
+        return await self._read(uid, parameters_part, parameters_name(uid), self._specs, _TRIES)
+
+    async def _read(
+        self,
+        uid: ExpertUID,
+        own_part: Callable[[Expert], Part],
+        name: str,
+        specs: Mapping[str, TensorSpec],
+        tries: int,
+    ) -> tuple[int, Mapping[str, Tensor]]:
         resources = self.resources
-        expected = self.placing.expected
-        fetch = Fetch(
-            resources.caller, resources.codec, expected, part=part_name(uid), version=None
-        )
+        fetch = Fetch(resources.caller, resources.codec, specs, part=name, version=None)
         problem = ""
         for _ in range(tries):
             if problem:  # it may be moving to another host
@@ -68,7 +79,7 @@ class LiveExperts:
                 await trio.sleep(self.context.run.settings(MoeSpec).refresh_s)
             own = self.peer.server.experts.get(uid)
             if own is not None and not own.replica:
-                return await resources.compute.run_own(part_of(own).snapshot)
+                return await resources.compute.run_own(own_part(own).snapshot)
             hosts = [record.peer for record in self.peer.view.hosts(uid, trio.current_time())]
             try:
                 state = await fetch.run(hosts)
@@ -79,22 +90,6 @@ class LiveExperts:
             else:
                 return state.version, state.tensors
         raise ExportRefusedError(f"expert {uid} cannot be fetched: {problem}")
-
-    async def parameters(self, uid: ExpertUID) -> tuple[int, Mapping[str, Tensor]]:
-        """Like `state`, for the parameters. A host of an earlier release sends the whole state."""
-        resources = self.resources
-        own = self.peer.server.experts.get(uid)
-        if own is not None and not own.replica:
-            return await resources.compute.run_own(parameters_part(own).snapshot)
-        hosts = [record.peer for record in self.peer.view.hosts(uid, trio.current_time())]
-        fetch = Fetch(
-            resources.caller, resources.codec, self._specs, part=parameters_name(uid), version=None
-        )
-        with suppress(FetchError):
-            fetched = await fetch.run(hosts)
-            return fetched.version, fetched.tensors
-        version, state = await self.state(uid)
-        return version, parameters_of(state)
 
     async def final_state(self, uid: ExpertUID) -> Mapping[str, Tensor]:
         """Like `state` without retries, but a backup here may also have the final version."""

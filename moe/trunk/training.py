@@ -20,7 +20,6 @@ from murmura.moe.planning.info import MODE, TRUNK
 from murmura.moe.trunk.layer import LayerStats
 from murmura.protocols.answers import Answers
 from murmura.protocols.ids import PeerID
-from murmura.protocols.moe.result.messages import ResultReport
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run.judging import background_of
 from murmura.protocols.status.moe import MoeSection
@@ -293,17 +292,6 @@ class TrunkTraining:
     async def stored_step(self) -> int:
         stored = await self._context.checkpoints.scan()
         return max((c.manifest.version for c in stored if c.manifest.part == TRUNK), default=0)
-
-    def unfinished_neighbours(self) -> dict[PeerID, ResultReport]:
-        """Return reports for trainers of earlier releases, which send none, if each has its own steps."""
-        if self.gossip is None or self._averaging.recipe:
-            return {}
-        neighbours = self.gossip.core.neighbourhood.current.items()
-        return {
-            peer: ResultReport(step=n.models)
-            for peer, n in neighbours
-            if n.models and not n.finished
-        }
 
     def refuses(self, peer: PeerID) -> bool:
         """Tell whether a peer's last trunk was found faulty."""

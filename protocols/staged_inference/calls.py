@@ -49,10 +49,7 @@ class HoldCall:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FeedCall:
-    """Append tokens to a session's cache. `Shapes` describes the tensors of call and reply.
-
-    The keys after `targets` are only for hosts whose reply to `hold` says `interactive`.
-    """
+    """Append tokens to a session's cache. `Shapes` describes the tensors of call and reply."""
 
     ADDED: ClassVar[tuple[str, ...]] = (
         "targets",
@@ -95,17 +92,6 @@ class ReleaseCall:
 
 
 Call: TypeAlias = HoldCall | FeedCall | ReleaseCall
-
-
-def is_evaluation(call: Call) -> bool:
-    """Tell whether a call has keys that releases before 0.4 count as a protocol fault."""
-    if isinstance(call, ReleaseCall):
-        return False
-    return call.weights.untuned or (isinstance(call, FeedCall) and bool(call.targets))
-
-
-def can_evaluate(software: str) -> bool:
-    return not software.startswith(("0.1.", "0.2.", "0.3."))
 
 
 def call_untrusted(data: Any) -> Call:

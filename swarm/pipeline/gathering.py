@@ -14,8 +14,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.state_calls import StateCall
 from murmura.swarm.pipeline.copies.stored import stored_state
 from murmura.swarm.pipeline.peer import PipelinePeer
-from murmura.swarm.pipeline.stage.model import HostedStage
-from murmura.swarm.pipeline.stage.parts import parameter_specs, part_name, stage_specs
+from murmura.swarm.pipeline.stage.parts import parameter_specs
 from murmura.swarm.pipeline.stage.pinned import pinned_name
 from murmura.swarm.results.export.stored_model import StoredModel, parameters_of
 from murmura.swarm.runtime.calls import CALL_FAILURES, CallError, Refusal
@@ -50,7 +49,6 @@ class Gathering:
         self._fetch = partial(Fetch, resources.caller, resources.codec, folder=folder)
         self._failed: set[PeerID] = set()
         """The donors that have failed, and are asked last."""
-        self._all_can_pin = True
 
     async def run(self) -> StoredModel:
         """Gather the model. Raises FetchError."""
@@ -66,7 +64,7 @@ class Gathering:
             except FetchError as error:
                 problem = str(error)
             await trio.sleep(_PAUSE_S)
-            ahead = 2 * ahead + 1 if self._step > step and self._all_can_pin else 0
+            ahead = 2 * ahead + 1 if self._step > step else 0
         raise FetchError(f"the model could not be gathered: {problem}")
 
     @property
@@ -136,33 +134,14 @@ class Gathering:
         if donor == self._peer.me:
             packed = self._peer.state.pinned.request(donor, pinned_name(stage), step)
             return partial(trio.to_thread.run_sync, packed.unpack_untrusted)
-        try:
-            await self._ask(donor, pinned_name(stage), step)
-            return partial(self._download, donor, stage, step)
-        except CallError as error:
-            if error.code != "not-here":
-                raise
-        self._all_can_pin = False
-        await self._ask(donor, part_name(stage), step)
-        return partial(self._download_state, donor, stage, step)
-
-    async def _ask(self, donor: PeerID, part: str, step: int) -> None:
-        call = StateCall(part=part, version=step)
+        call = StateCall(part=pinned_name(stage), version=step)
         deadline_s = self._peer.run_spec.deadlines.ceiling_s
         await STATE.ask(self._resources.caller, donor, call, timeout_s=deadline_s)
+        return partial(self._download, donor, stage, step)
 
     async def _download(self, donor: PeerID, stage: int, step: int) -> Mapping[str, Tensor]:
         specs = await self._resources.compute.run_own(parameter_specs, self._peer.run_spec, stage)
-        return await self._from(donor, self._fetch(specs, part=pinned_name(stage), version=step))
-
-    async def _download_state(self, donor: PeerID, stage: int, step: int) -> Mapping[str, Tensor]:
-        """An earlier release only offers its whole state."""
-        run = self._peer.run_spec
-        specs = await self._resources.compute.run_own(lambda: stage_specs(HostedStage(run, stage)))
-        fetch = self._fetch(specs, part=part_name(stage), version=step)
-        return parameters_of(await self._from(donor, fetch))
-
-    async def _from(self, donor: PeerID, fetch: Fetch) -> Mapping[str, Tensor]:
+        fetch = self._fetch(specs, part=pinned_name(stage), version=step)
         try:
             return (await fetch.run([donor])).tensors
         except FetchError:

@@ -222,8 +222,7 @@ class StageRecutter:
         connected = set(await self._context.host.peers())
         if silent := sorted((members & connected) - reports.keys()):
             raise NotReadyError(
-                f"member {silent[0].short} does not answer, or has an earlier release: try again,"
-                " or update or stop that node"
+                f"member {silent[0].short} does not answer: try again, or update or stop that node"
             )
         return reports
 

@@ -27,7 +27,7 @@ REQUEST = Request(
 
 
 def refuse(decoder, hosted):
-    raise RefusedError("bad-request", "an earlier release")
+    raise RefusedError("bad-request", "no untuned weights")
 
 
 @pytest.mark.parametrize("rank", [0, 4], ids=["whole", "adapters"])

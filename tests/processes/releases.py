@@ -20,6 +20,7 @@ RELEASES = {
     "9b7ead2": ("9b7ead2ce6dfcd720a5a25d5dc2a77ef7e6547a6", "murmura"),
     "b028b7d": ("b028b7d1c097067263fa3d378cb81e4bd83f5423", "murmura"),
     "8c3400d": ("8c3400d28f40d81f2334e475a061e50d5c2b0831", "murmura"),
+    "be1a997": ("be1a997952153d4100f7d35c27061b0a35b4e95f", "murmura"),
 }
 """The commit of each, and the module of its command line."""
 TEXT_MODEL = '[model]\nkind = "byte-transformer"\nlayers = 3\nwidth = 32\nheads = 2\ncontext = 32\n'
@@ -75,7 +76,7 @@ def released(request, tmp_path_factory):
     if archive.returncode:
         pytest.skip("this checkout lacks the release's commit")
     subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
-    # -S skips murmura.pth, which would resolve the release's package names to this checkout.
+    # -S skips the `.pth` file of an editable install, which leads to this checkout.
     path = os.pathsep.join([str(folder), sysconfig.get_path("purelib")])
     return {
         "command": (sys.executable, "-S", "-P", "-m", module),

@@ -138,7 +138,7 @@ def test_members_apply_the_amendment_of_a_paused_owner(start):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("released", ["54ddfb1"], indirect=True)
+@pytest.mark.parametrize("released", ["be1a997"], indirect=True)
 @pytest.mark.parametrize("mode", ["collective", "pipeline"])
 def test_a_member_of_an_earlier_release_follows_an_extension(start, released, mode):
     owner, _ = nodes = start(mode, release=released)

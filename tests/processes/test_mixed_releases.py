@@ -9,10 +9,9 @@ import torch
 from safetensors.torch import load_file
 
 from murmura.node.machine.control.local import MURMURA, LocalNode
+from murmura.protocols.version import __version__
 from testkit.patience import PATIENCE_S
 from testkit.processes.pipeline_nodes import USUAL
-from testkit.swarm.data.corpus.runs import faq, write_rows
-from testkit.swarm.huggingface.folders import make_folder
 from tests.processes.releases import TEXT_MODEL, TRAINING, run_file_of
 from tests.processes.releases import released as released
 
@@ -35,13 +34,8 @@ TOGETHER = {
 }
 
 
-@pytest.mark.parametrize("releases", ["new new old", "old old new"])
-@pytest.mark.parametrize("mode", TABLES)
-@pytest.mark.parametrize("released", ["bafd2b1", "54ddfb1", "b028b7d", "8c3400d"], indirect=True)
-def test_releases_train_together_without_protocol_faults(
-    tmp_path_factory, released, mode, releases
-):
-    folder = tmp_path_factory.mktemp("m")
+def write_run(folder, released, mode):
+    """Return the flags of the node that starts a run, and those that its members add."""
     (text := folder / "text.txt").write_text(" ".join(map(str, range(5000))))
     data = subprocess.check_output(
         [*released["command"], "config", "data", text, "--kind", "text"],
@@ -52,34 +46,92 @@ def test_releases_train_together_without_protocol_faults(
     (run := folder / "run.toml").write_text(
         f'name = "mixed"\nmode = "{mode}"\n{model}{TRAINING}[{mode}]\n{TABLES[mode]}\n'
     )
+    return ("--run", str(run), *USUAL), ("--data", str(text), *USUAL)
+
+
+def train_together(nodes, mode, step):
+    """Wait until all nodes are past a step, and return the furthest one."""
 
     def has_trained(status):
         section = status["services"].get(mode, {})
-        return (section.get("step") or 0) >= STEPS and TOGETHER[mode](section)
+        return (section.get("step") or 0) >= step and TOGETHER[mode](section)
 
+    return max(node.wait_until(has_trained, PATIENCE_S)["services"][mode]["step"] for node in nodes)
+
+
+@pytest.mark.parametrize("releases", ["new new old", "old old new"])
+@pytest.mark.parametrize("mode", TABLES)
+@pytest.mark.parametrize("released", ["be1a997"], indirect=True)
+def test_releases_train_together_without_protocol_faults(
+    tmp_path_factory, released, mode, releases
+):
+    folder = tmp_path_factory.mktemp("m")
+    flags, of_members = write_run(folder, released, mode)
     with ExitStack() as stack:
-        nodes, flags = [], ("--run", str(run))
+        nodes = []
         for number, release in enumerate(releases.split()):
             options = released if release == "old" else {}
-            node = LocalNode(folder / str(number), *flags, *USUAL, **options)
-            nodes.append(stack.enter_context(node))
+            nodes.append(stack.enter_context(LocalNode(folder / str(number), *flags, **options)))
+            nodes[-1].wait_ready(PATIENCE_S)
+            flags = ("--join", nodes[0].ask("invite")["invite"], *of_members)
+        train_together(nodes, mode, STEPS)
+        for node in nodes:
+            assert node.ask("status")["network"]["faults"] == 0, node.tail()
+
+
+@pytest.mark.parametrize("mode", TABLES)
+@pytest.mark.parametrize("released", ["be1a997"], indirect=True)
+def test_a_fleet_is_upgraded_one_node_at_a_time(tmp_path_factory, released, mode):
+    """Follows "Upgrade a fleet" in deploy/README.md. systemd restarts a node with SIGTERM."""
+    folder = tmp_path_factory.mktemp("u")
+    first, of_members = write_run(folder, released, mode)
+    with ExitStack() as stack:
+
+        def start(number, flags, **options):
+            node = stack.enter_context(LocalNode(folder / str(number), *flags, **options))
             node.wait_ready(PATIENCE_S)
-            flags = ("--join", nodes[0].ask("invite")["invite"], "--data", str(text))
-        for node in nodes:
-            node.wait_until(has_trained, PATIENCE_S)
-        old = [node for node, age in zip(nodes, releases.split(), strict=True) if age == "old"]
-        for node in nodes:
-            # On a busy machine, earlier releases blame each other for idle streams.
-            assert faults_seen(node, except_of=old if node in old else ()) == 0, node.tail()
+            return node
+
+        nodes = [start(0, first, **released)]
+        later = ("--join", nodes[0].ask("invite")["invite"], *of_members)
+        nodes += [start(number, later, **released) for number in (1, 2)]
+        step = train_together(nodes, mode, STEPS)
+        for number, flags in enumerate([first, later, later]):
+            before = nodes[number].ask("status")
+            assert exit_code_of_status(nodes[number]) == 0, "the new command reads the old node"
+            assert nodes[number].stop() == 0
+            node = nodes[number] = start(number, flags)
+            step = train_together(nodes, mode, step + STEPS)
+            after = node.wait_until(lambda status: status["healthy"], PATIENCE_S)
+            assert exit_code_of_status(node) == 0
+            assert after["node"]["peer_id"] == before["node"]["peer_id"]
+            assert after["run"]["run_id"] == before["run"]["run_id"]
+            assert [each.ask("status")["network"]["faults"] for each in nodes] == [0, 0, 0]
 
 
-def faults_seen(node, except_of):
-    total = node.ask("status")["network"]["faults"]
-    excused = {other.ask("id")["peer_id"] for other in except_of}
-    return total - sum(p["faults"] for p in node.ask("peers")["peers"] if p["peer_id"] in excused)
+def exit_code_of_status(node):
+    status = [*MURMURA, "status", "--state-dir", node.paths.state_dir]
+    return subprocess.run(status, capture_output=True, check=False, timeout=PATIENCE_S).returncode
 
 
-@pytest.mark.parametrize("released", ["54ddfb1"], indirect=True)
+@pytest.mark.parametrize("joiner", ["old", "new"])
+@pytest.mark.parametrize("released", ["8c3400d"], indirect=True)
+def test_a_joiner_learns_which_release_is_too_old(tmp_path_factory, released, joiner):
+    folder = tmp_path_factory.mktemp("o")
+    flags, of_members = write_run(folder, released, "collective")
+    of_first, of_second = ({}, released) if joiner == "old" else (released, {})
+    with LocalNode(folder / "0", *flags, **of_first) as first:
+        first.wait_ready(PATIENCE_S)
+        flags = ("--join", first.ask("invite")["invite"], *of_members)
+        with LocalNode(folder / "1", *flags, **of_second) as second:
+            second.wait_ready(PATIENCE_S)
+            refusal = f"Murmura 0.10.0 cannot share a run with {__version__}: upgrade it"
+            second.wait_until(lambda status: refusal in str(status), PATIENCE_S)
+            assert refusal in second.log.read_text()
+            assert [node.ask("status")["network"]["faults"] for node in (first, second)] == [0, 0]
+
+
+@pytest.mark.parametrize("released", ["be1a997"], indirect=True)
 @pytest.mark.parametrize("variant", ["recipe", "own data", "verified"])
 def test_each_workload_and_defence_averages_with_an_earlier_release(
     tmp_path_factory, released, variant
@@ -104,7 +156,7 @@ def test_each_workload_and_defence_averages_with_an_earlier_release(
 @pytest.mark.skipif(
     torch.backends.cpu.get_cpu_capability() == "DEFAULT", reason="this CPU has only one kernel"
 )
-@pytest.mark.parametrize("released", ["54ddfb1"], indirect=True)
+@pytest.mark.parametrize("released", ["be1a997"], indirect=True)
 @pytest.mark.parametrize("method", ["diloco", "lion", "one_byte"])
 def test_any_cpu_ends_with_the_bits_of_an_earlier_release(tmp_path_factory, released, method):
     folder = tmp_path_factory.mktemp("m")
@@ -131,23 +183,3 @@ def test_any_cpu_ends_with_the_bits_of_an_earlier_release(tmp_path_factory, rele
             subprocess.run(export, env=options["environ"], check=True, timeout=PATIENCE_S)
             models.append(load_file(path))
     torch.testing.assert_close(*models, rtol=0, atol=0)
-
-
-@pytest.mark.parametrize("released", ["54ddfb1"], indirect=True)
-def test_a_pipeline_with_adapters_finishes_with_a_member_that_keeps_no_copies(
-    tmp_path_factory, released
-):
-    folder = tmp_path_factory.mktemp("m")
-    data, model = write_rows(folder / "faq.jsonl", faq(40)), make_folder(folder / "model")
-    new = "new", data, "--model", model, "--lora", "2", "--stages", "2", "--passes", "3"
-    environ = released["environ"] | {"MURMURA_STATE_DIR": str(folder / "0")}
-    (run := folder / "run.toml").write_bytes(
-        subprocess.check_output([*released["command"], *new], env=environ)
-    )
-    with LocalNode(folder / "0", "--run", str(run), "--private", *USUAL) as ours:
-        ours.wait_ready(PATIENCE_S)
-        flags = "--join", ours.ask("invite")["invite"], *USUAL
-        with LocalNode(folder / "1", *flags, **released) as theirs:
-            theirs.wait_ready(PATIENCE_S)
-            ours.wait_until(lambda s: s["services"].get("pipeline", {}).get("finished"), PATIENCE_S)
-            assert [node.ask("status")["network"]["faults"] for node in (ours, theirs)] == [0, 0]

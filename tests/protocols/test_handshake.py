@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -89,6 +90,20 @@ def test_another_version_is_refused_even_with_keys_we_do_not_know() -> None:
     assert isinstance(answer, ErrorReply)
     assert answer.code == "wrong-version"
     assert "not 7" in answer.reason
+
+
+@pytest.mark.parametrize("software", ["0.1.0", "0.9.1", "0.10.0", "0.10.12\x1b[2J"])
+def test_an_old_release_is_told_to_upgrade(software: str) -> None:
+    answer = decode_hello_untrusted({"software": software})
+    assert isinstance(answer, ErrorReply)
+    assert answer.code == "wrong-version"
+    assert answer.reason.endswith("upgrade it to 0.11.0 or later")
+    assert answer.reason.isprintable()
+
+
+@pytest.mark.parametrize("software", ["0.11.0", "0.100.0", "1.0.0", "", "another program"])
+def test_other_software_is_accepted(software: str) -> None:
+    assert decode_hello_untrusted({"software": software}) == Hello(software=software)
 
 
 def test_hello_welcome_and_error_survive_the_wire() -> None:

@@ -113,7 +113,7 @@ def evaluate_stages(paths: Paths, request: Request, display: Display) -> dict[st
                 return None
             model = StagedModel.of(stages, stack.enter_context(stages.holding()))
             request = replace(request, before=request.before and has_weights(model.folder))
-            if request.before:  # a host of an earlier release refuses this
+            if request.before:  # a host may refuse the untuned weights
                 with closing(replace(model, step=None).session()) as session:
                     session.losses([0, 0])
         except ControlError as error:

@@ -17,7 +17,6 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.run.public import PublicStatus
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
 from murmura.swarm.runtime.calls.rpc import Rpc
-from murmura.swarm.runtime.public_rpcs import BRIEF, STATUS
 
 STANDING: Final = Rpc(SERVICE, EMPTY, plain(Standing), timeout_s=10.0)
 
@@ -60,12 +59,8 @@ class Surveying:
                 nursery.start_soon(self._ask, peer, found)
 
     async def _ask(self, peer: PeerID, found: dict[PeerID, Standing]) -> None:
-        """A peer that reports its status but not its standing has an earlier release."""
         with suppress(*CALL_FAILURES):
-            status = await STATUS.ask(self._participation.caller, peer, BRIEF)
-            if status.run == self._participation.run.run_id:
-                found[peer] = _standing_of(peer, status)
-                found[peer] = replace(await STANDING.ask(self._caller, peer, None), peer=peer)
+            found[peer] = replace(await STANDING.ask(self._caller, peer, None), peer=peer)
 
 
 def _standing_of(peer: PeerID, status: PublicStatus) -> Standing:

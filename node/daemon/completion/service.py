@@ -23,22 +23,22 @@ from murmura.protocols.completion import (
     report_untrusted,
 )
 from murmura.protocols.divergence import HALTED
-from murmura.protocols.formats import Format, flag
+from murmura.protocols.formats import Format
 from murmura.protocols.ids import PeerID
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.shown import counted, duration
 from murmura.protocols.status.services import CompletionSection, PresenceSection
-from murmura.swarm.runtime.calls import CALL_FAILURES, Answer, Incoming
+from murmura.swarm.runtime.calls import CALL_FAILURES, Incoming
 from murmura.swarm.runtime.calls.endpoints import SHORT
 from murmura.swarm.runtime.calls.rpc import Rpc
-from murmura.swarm.runtime.public_rpcs import BRIEF, STATUS
 
 log = logging.getLogger(__name__)
 
 _POLL_S: Final = 1.0
 _IDLE_POLL_S: Final = 10.0
 """For a node that does not train, which has to ask throughout the run."""
-COMPLETION: Final = Rpc(SERVICE, flag(REQUEST, {}), Format(report_untrusted), timeout_s=20.0)
+_REQUEST: Final[Format[None]] = Format(lambda data: None, lambda message: REQUEST)
+COMPLETION: Final = Rpc(SERVICE, _REQUEST, Format(report_untrusted), timeout_s=20.0)
 """Patient, because a member does not answer while it loads torch."""
 _ASKED_MAX: Final = 64
 _DIAL_S: Final = 5.0
@@ -233,11 +233,8 @@ class Completion:
         )
 
     @COMPLETION.handler
-    async def _answer(self, incoming: Incoming, wants_final: bool) -> Answer:
-        answer = COMPLETION.answer(self._report())
-        if not wants_final:
-            del answer.message["final"]
-        return answer
+    async def _answer(self, incoming: Incoming, request: None) -> CompletionReport:
+        return self._report()
 
     async def _ask_members(self) -> None:
         """A member that is connected but silent keeps its last report."""
@@ -251,14 +248,4 @@ class Completion:
     async def _ask(self, peer: PeerID) -> None:
         caller = self._participation.caller
         with suppress(*CALL_FAILURES):
-            self._reports[peer] = await COMPLETION.ask(caller, peer, request=True)
-            return
-        with suppress(*CALL_FAILURES):  # an earlier release tells only its step
-            status = await STATUS.ask(caller, peer, BRIEF, timeout_s=COMPLETION.timeout_s)
-            run = self._participation.run
-            if status.run == run.run_id:
-                is_at_end = (status.step or 0) >= run.training.steps
-                is_working = not is_at_end and status.state != LifecycleState.PAUSED
-                self._reports[peer] = CompletionReport(
-                    phase=run.phase_id, finished=is_at_end, working=is_working
-                )
+            self._reports[peer] = await COMPLETION.ask(caller, peer, None)

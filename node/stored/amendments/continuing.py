@@ -17,7 +17,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted
 
-CANNOT_CONTINUE: Final = "has an earlier release or writes no checkpoints"
+CANNOT_CONTINUE: Final = "writes no checkpoints"
 _FORCE: Final = "`murmura amend --force` with the same options discards those steps"
 _EXTEND: Final = "extend it as well, for example with `murmura amend --steps +100`"
 
@@ -105,7 +105,7 @@ def check_informed(
     if not furthest.has_witness and (others := sorted(set(last_members) - {me})):
         raise ConfigError(
             f"this node stopped at step {furthest.reached:,}, and member {others[0].short} may have"
-            " continued: it is offline, or has an earlier release",
+            " continued: it is offline",
             f"start or update a member that has trained since; {_FORCE}",
         )
 

@@ -6,7 +6,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from murmura.node.errors import ConfigError, ControlError
+from murmura.node.errors import ConfigError
 from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.modes import info_of
 from murmura.node.stored.amendments.store import Store
@@ -37,15 +37,7 @@ def capture_recut(store: Store, daemon: Daemon, permit: bytes, stages: int) -> t
     make_private_dir(store.files)
     with tempfile.TemporaryDirectory(dir=store.files) as scratch:
         path = Path(scratch, "state")
-        try:
-            answer = daemon("recut", permit=permit.hex(), stages=stages, path=str(path))
-        except ControlError as error:
-            if error.code != "unknown-method":
-                raise
-            raise ConfigError(
-                "the running node has an earlier release",
-                "restart it with `murmura stop` and `murmura run`",
-            ) from error
+        answer = daemon("recut", permit=permit.hex(), stages=stages, path=str(path))
         gathered = decode(Gathered, unpack_untrusted(bytes.fromhex(answer["gathered"])))
         return gathered, store_by_hash(store, path) if gathered.step else ""
 

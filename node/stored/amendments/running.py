@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from murmura.node.errors import ConfigError, ControlError, NotRunningError
+from murmura.node.errors import NotRunningError
 from murmura.node.machine.control.client import open_control
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.amendments.weights import Daemon
@@ -37,13 +37,4 @@ def ask_furthest(daemon: Daemon) -> Furthest:
 
 
 def _ask(daemon: Daemon, method: str) -> Any:
-    try:
-        answer = daemon(method)
-    except ControlError as error:
-        if error.code != "unknown-method":
-            raise
-        raise ConfigError(
-            "the running node has an earlier release, which would discard progress",
-            "restart it with `murmura stop` and `murmura run`",
-        ) from error
-    return unpack_untrusted(bytes.fromhex(answer[method]))
+    return unpack_untrusted(bytes.fromhex(daemon(method)[method]))

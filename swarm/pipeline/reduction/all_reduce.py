@@ -38,9 +38,7 @@ from murmura.swarm.runtime.calls import (
     Caller,
     CallError,
     Incoming,
-    PeerUnreachableError,
     Refusal,
-    StreamClosedError,
 )
 from murmura.swarm.runtime.calls.rpc import Response, Rpc
 from murmura.swarm.runtime.hosting.compute import ComputeThread
@@ -55,7 +53,7 @@ CHUNK_SERVICE: Final = "reduce-chunk"
 CHUNK_BYTES: Final = 1 << 20
 """Divided among the other members, so that the bytes in flight do not grow with the group."""
 WHOLE_PART_BYTES_MAX: Final = 256 << 20
-"""Earlier releases have no `reduce-chunk`, and exchange parts up to this size in one frame."""
+"""The most that one reply may carry."""
 _SHARES_MAX: Final = 16
 _WINDOW: Final = 4
 """Chunks in flight per peer, to hide the round trip."""
@@ -90,8 +88,6 @@ class _Exchange:
     ready: int = 0
     ahead: dict[int, int] = field(default_factory=dict)
     """Start -> end of the chunks that were summed out of order."""
-    whole: dict[tuple[PeerID, bool], Tensor] = field(default_factory=dict)
-    """(peer, summed) -> the part from an earlier release."""
 
     def chunks(self, part: int) -> list[slice]:
         """Split a part into chunks, with positions relative to it. An empty part is one chunk."""
@@ -224,8 +220,6 @@ class Reduction:
         self, exchange: _Exchange, peer: PeerID, part: int, chunk: slice, *, summed: bool
     ) -> Tensor:
         """Get one chunk from one peer. Raises ReductionFailedError."""
-        if (peer, summed) in exchange.whole:
-            return exchange.whole[peer, summed][chunk]
         asked = exchange.asked
         like = exchange.gradient[exchange.parts[part]]
         count = chunk.stop - chunk.start
@@ -239,18 +233,11 @@ class Reduction:
                     start=chunk.start,
                     count=count,
                 )
-                try:
-                    return await self._receive(peer, REDUCE_CHUNK, call, spec_of(like[chunk]))
-                except (PeerUnreachableError, StreamClosedError):
-                    # An earlier release fails at the first chunk.
-                    if chunk.start or like.nbytes > WHOLE_PART_BYTES_MAX:
-                        raise
+                return await self._receive(peer, REDUCE_CHUNK, call, spec_of(like[chunk]))
             whole = PartCall(index=asked.index, ballot=asked.ballot, part=part, summed=summed)
-            received = await self._receive(peer, REDUCE, whole, spec_of(like))
+            return await self._receive(peer, REDUCE, whole, spec_of(like))
         except CALL_FAILURES as error:
             raise ReductionFailedError(peer, str(error)) from error
-        exchange.whole[peer, summed] = received
-        return received[chunk]
 
     async def _receive(
         self, peer: PeerID, rpc: Rpc[CallT, None], call: CallT, spec: TensorSpec
@@ -327,7 +314,7 @@ class Reduction:
 
 
 async def _windowed(job: Callable[[slice], Awaitable[None]], chunks: Sequence[slice]) -> None:
-    """Run the job for the first chunk, which shows what the peers support, and then for several at a time."""
+    """Run the job for the first chunk, which waits for the peers to start, and then for several at a time."""
     remaining = iter(chunks)
     await job(next(remaining))
 

@@ -75,7 +75,7 @@ class PinnedParameters:
         # Read first: the compute thread copies the parameters before it changes the version.
         has_passed = hosted is not None and hosted.version > step
         if pin.packed is None and (hosted is None or pinned_name(hosted.stage) != name):
-            # "not-here" is the answer of releases that cannot pin.
+            # Releases 0.11 and 0.12 would take "not-here" to mean that this node cannot pin.
             raise Refusal("failed", "this node does not hold that stage")
         if pin.packed is None and has_passed:
             raise Refusal("step-passed", f"this stage is past step {step}")

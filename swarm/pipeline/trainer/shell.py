@@ -53,7 +53,6 @@ from murmura.swarm.pipeline.checks.spot_check import Answered, SpotChecker
 from murmura.swarm.pipeline.trainer.prefetch import Prefetch
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor
 from murmura.swarm.pipeline.transfer.progress import while_progressing
-from murmura.swarm.pipeline.transfer.push_support import PushSupport
 from murmura.swarm.pipeline.transfer.rpcs import CLAIM, SETTLE, WORK
 from murmura.swarm.pipeline.transfer.shapes import as_sent, input_spec, output_spec
 from murmura.swarm.runtime.calls import (
@@ -126,7 +125,6 @@ class TrainerShell:
         self._inputs: dict[tuple[int, int], Held] = {}
         self._gradients: dict[tuple[int, int], Held] = {}
         self._targets: dict[int, WireTensor] = {}
-        self._push_support = PushSupport(me, caller)
         self._pushed: dict[int, tuple[PeerID, Attempt]] = {}
         """By microbatch: the member to which its latest result is being pushed, and the attempt that may use it."""
         self._apart: dict[PeerID, float] = {}
@@ -161,8 +159,6 @@ class TrainerShell:
             scope = trio.CancelScope()
             self._scopes[effect.call] = scope
             nursery.start_soon(self._ask, effect, scope)
-            if self._is_direct:
-                self._push_support.probe(effect.peer, nursery)
 
     def _release(self, microbatch: int | None) -> None:
         if microbatch is None:
@@ -212,8 +208,6 @@ class TrainerShell:
     def _refused(self, ask: Ask, code: ErrorCode, retry_after_s: float | None) -> CallFailed:
         self.diverged = self.diverged or code == "diverged"
         now_s = trio.current_time()
-        if code == "bad-request":
-            self._push_support.forget(ask.peer)
         if code in ("input-gone", "gradient-gone"):
             held = self._inputs if code == "input-gone" else self._gradients
             key = (ask.microbatch, ask.stage) if isinstance(ask, AskStage) else None
@@ -284,7 +278,7 @@ class TrainerShell:
         if self._is_direct:
             input_at, gradient_at = (held if isinstance(held, PeerID) else None for held in needed)
             leaves = self._may_leave(ask)
-            if leaves and ask.peer in self._push_support and ask.next_peer in self._push_support:
+            if leaves:
                 push_to = ask.next_peer
             patience_s = _FETCH_SHARE * ask.deadline_s + self._transfer_s(ask.deadline_s)
             message = DirectCall(

@@ -50,7 +50,6 @@ SETTLE: Final = STAGE.replying(plain(SettleReply))
 CLAIM: Final = STAGE.replying(plain(ClaimReply))
 FETCH: Final = replace(STAGE, rate_min=RATE_MIN)
 PUSH: Final = replace(FETCH, name=PUSH_SERVICE)
-PUSH_PROBE: Final = Rpc(PUSH_SERVICE, NIL, NIL, timeout_s=30.0)
 
 PROGRESS: Final = Rpc(PROGRESS_SERVICE, Format(progress_call_untrusted), flag(RECEIVING, None))
 """The reply to a query says whether the call's tensors are still arriving."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -23,8 +23,6 @@ from murmura.protocols.staged_inference.calls import (
     Call,
     FeedCall,
     Shapes,
-    can_evaluate,
-    is_evaluation,
 )
 from murmura.protocols.staged_inference.route import (
     GenerationError,
@@ -35,7 +33,6 @@ from murmura.swarm.results.staged_inference.rpcs import GENERATE
 from murmura.swarm.results.staged_inference.session import ClientSession
 from murmura.swarm.results.staged_inference.tensors import check_untrusted
 from murmura.swarm.runtime.calls import (
-    CALL_FAILURES,
     Answer,
     Caller,
     CallError,
@@ -43,7 +40,6 @@ from murmura.swarm.runtime.calls import (
     WireTensor,
 )
 from murmura.swarm.runtime.calls.rpc import Response
-from murmura.swarm.runtime.public_rpcs import BRIEF, STATUS
 
 ANSWERS_MAX: Final = 8
 """Maximum concurrent generation requests of one node."""
@@ -104,7 +100,6 @@ class GenerationClient:
         self._serve_locally = serve_locally
         self._rng = rng
         self._sessions: dict[int, ClientSession] = {}
-        self._evaluators: set[PeerID] = set()
         self._nursery: trio.Nursery | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -204,8 +199,6 @@ class GenerationClient:
                 return GENERATE.response_untrusted(await self._serve_locally(peer, call, tensors))
             except Refusal as refusal:
                 raise CallError(peer, refusal.reply.code, refusal.reply.reason) from refusal
-        if is_evaluation(call) and peer not in self._evaluators:
-            await self._check_release(peer, deadline_s)
         answer = await GENERATE.exchange(self._caller, peer, call, tensors, timeout_s=deadline_s)
         expected: tuple[TensorSpec, ...] = ()
         if isinstance(call, FeedCall):
@@ -219,16 +212,6 @@ class GenerationClient:
         with self._caller.guard.blaming(peer):  # or the next stage would blame this node
             check_untrusted(answer.tensors, expected, self.shapes.vocabulary)
         return answer
-
-    async def _check_release(self, peer: PeerID, deadline_s: float) -> None:
-        """Raise CallError if the peer is too old to evaluate. One that does not say is tried."""
-        software = ""
-        with suppress(*CALL_FAILURES):
-            status = await STATUS.ask(self._caller, peer, BRIEF, timeout_s=deadline_s)
-            software = status.software or ""
-        if not can_evaluate(software):
-            raise CallError(peer, "bad-request", "evaluation needs version 0.4.0 or later")
-        self._evaluators.add(peer)
 
 
 def _prediction(step: int, output: Sequence[WireTensor]) -> Prediction:

@@ -13,7 +13,7 @@ _IS_INTERACTIVE: Final[Format[bool]] = Format(
     lambda data: isinstance(data, dict) and data.get("interactive") is True,
     lambda is_set: {"interactive": is_set},
 )
-"""See `FeedCall`. Releases before 0.10 send nil, and ignore the content."""
+"""Clients of releases 0.11 and 0.12 send drafts only to a host that sets this."""
 
 GENERATE: Final = Rpc(GENERATE_SERVICE, Format(call_untrusted, encode_for_peers), _IS_INTERACTIVE)
 """Its limits and timeouts grow with the model."""

@@ -78,7 +78,6 @@ class ClientSession:
         self.output: Sequence[WireTensor] = ()
         self._asked: set[PeerID] = set()
         self._is_interactive = interactive
-        self._interactive_hosts: set[PeerID] = set()
         self._drafts = 0
         self._inputs: dict[tuple[int, int], Sequence[WireTensor]] = {}
         """Activations that a stage has yet to take, by stage and position."""
@@ -159,7 +158,7 @@ class ClientSession:
             position=feed.position,
             count=feed.count,
             targets=tuple(self._targets[feed.position : end]) if is_last else (),
-            urgent=feed.peer in self._interactive_hosts,
+            urgent=self._is_interactive,
             sent_as=self._coding_before(feed.stage),
             reply_as=self._coding_before(feed.stage + 1),
             revision=self._route.revision,
@@ -167,12 +166,8 @@ class ClientSession:
         )
 
     def _coding_before(self, stage: int) -> Coding:
-        """Activations are passed on as they are, so both hosts must know their coding."""
         shapes = self._client.shapes
-        if not 0 < stage < shapes.stages:
-            return "exact"
-        ends = {holders[0] for holders in self._route.holders[stage - 1 : stage + 1]}
-        return shapes.coding if ends <= self._interactive_hosts else "exact"
+        return shapes.coding if self._is_interactive and 0 < stage < shapes.stages else "exact"
 
     async def _feed_stage(self, feed: Feed, call: FeedCall) -> None:
         client = self._client
@@ -221,15 +216,8 @@ class ClientSession:
 
     async def _hold(self, stage: int, peer: PeerID) -> None:
         self._asked.add(peer)
-        self._interactive_hosts.discard(peer)
         try:
-            reply = await self._client.call(
-                peer, self._hold_call(stage), deadline_s=self._timeout_s(peer)
-            )
-            if reply.message and self._is_interactive:
-                self._interactive_hosts.add(peer)
-            elif self._route.revision:
-                raise CallError(peer, "bad-request", "drafts need a newer release on this host")
+            await self._client.call(peer, self._hold_call(stage), deadline_s=self._timeout_s(peer))
             self._route.held(stage, peer)
         except CALL_FAILURES as error:
             self._failed(peer, error)

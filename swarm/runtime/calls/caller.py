@@ -12,6 +12,7 @@ import trio
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import FrameKind, Limits, encode_frame
 from murmura.protocols.handshake import (
+    check_release,
     decode_error_reply_untrusted,
     decode_welcome_untrusted,
     protocol_of,
@@ -278,9 +279,11 @@ class Caller:
                 f"a {head.kind.name} frame where a welcome was due", pooled.peer
             )
         try:
-            decode_welcome_untrusted(head.message)
+            welcome = decode_welcome_untrusted(head.message)
         except RemoteProtocolError as error:
             raise error.blaming(pooled.peer) from error
+        if refusal := check_release(welcome.software):
+            raise CallError(pooled.peer, refusal.code, refusal.reason)
         pooled.welcomed = True
 
     async def _cast_over(

@@ -26,6 +26,7 @@ pytestmark = pytest.mark.trio
 INVITE = {
     "schema_version": 1,
     "invite": "murmura1abc",
+    "join_command": "murmura join letters murmura1abc",
     "run_id": "ab" * 32,
     "addresses": [f"/ip4/127.0.0.1/tcp/1/p2p/{PEER}"],
     "secret": True,
@@ -144,15 +145,11 @@ def test_the_invite_of_a_private_run_comes_with_a_warning_beside_it(
 def test_an_invite_comes_with_the_command_to_join(
     daemon: FixedDaemon, capsys: pytest.CaptureFixture[str], secret: bool, word: str
 ) -> None:
-    join = {"command": "murmura run letters --join murmura1abc", "note": "each needs a copy"}
-    daemon.answers["invite"] = INVITE | join | {"secret": secret}
+    daemon.answers["invite"] = INVITE | {"note": "each needs a copy", "secret": secret}
     assert ask(daemon, "invite") == exit_codes.OK
     printed = capsys.readouterr()
     assert printed.out == "murmura1abc\n"
-    assert f"To join: murmura run letters --join {word}\nEach needs a copy.\n" in printed.err
-    daemon.answers["invite"] |= {"join_command": "murmura join letters murmura1abc"}
-    assert ask(daemon, "invite") == exit_codes.OK
-    assert f"To join: murmura join letters {word}\n" in capsys.readouterr().err
+    assert f"To join: murmura join letters {word}\nEach needs a copy.\n" in printed.err
 
 
 def test_an_invite_that_leads_into_a_private_network_says_so(

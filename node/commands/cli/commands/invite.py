@@ -43,10 +43,10 @@ def command(*, run_file: Path | None = None, as_json: bool, node: ChosenNode) ->
         print_json(answer)
         return
     click.echo(answer["invite"])
-    if join := answer.get("join_command") or answer.get("command"):  # older daemons lack them
-        # stderr may be a log, so a private run's key is not repeated there.
-        join = join.replace(answer["invite"], "INVITE") if answer["secret"] else join
-        click.echo(f"To join: {join}", err=True)
+    join = answer["join_command"]
+    # stderr may be a log, so a private run's key is not repeated there.
+    join = join.replace(answer["invite"], "INVITE") if answer["secret"] else join
+    click.echo(f"To join: {join}", err=True)
     if note := answer.get("note"):
         click.echo(f"{note[0].upper()}{note[1:]}.", err=True)
     if answer["secret"]:

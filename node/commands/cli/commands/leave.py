@@ -49,7 +49,7 @@ def command(*, as_json: bool, node: ChosenNode, force: bool = False) -> None:
         click.echo(f"warning: {complete_hints(warning)}", err=True)
     if lost and not answer["holders"]:
         raise LostError(lost)
-    remaining = answer.setdefault("remaining", [])  # an earlier release names none
+    remaining = answer["remaining"]
     if answer["stage"] is not None and not answer["holders"]:
         remaining.insert(0, f"stage {answer['stage']}")
     problem = f"no member took {shown('; '.join(remaining))}"

@@ -1,4 +1,4 @@
-"""Gradients larger than a frame, over links that are slow, trickle, or lead to an earlier release."""
+"""Gradients larger than a frame, over links that are slow or trickle."""
 
 from __future__ import annotations
 
@@ -45,12 +45,12 @@ def small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def reduce(
-    members: int, contributors: int, bytes_per_s: float, *, chunked: bool = True
+    members: int, contributors: int, bytes_per_s: float
 ) -> tuple[list[ReducedGradient | ReductionFailedError], float]:
     group = tuple(sorted(SeededSigner(index).peer_id for index in range(members)))
     asked = StartReduce(1, Ballot(0, group[0]), 1, group, group[:contributors])
     results: list[ReducedGradient | ReductionFailedError] = []
-    limits = Limits(body_bytes_max=CHUNK_BYTES) if chunked else Limits()
+    limits = Limits(body_bytes_max=CHUNK_BYTES)
 
     async def take_part(member: Reduction, gradient: torch.Tensor) -> None:
         try:
@@ -72,8 +72,7 @@ def reduce(
                     wait_s=WAIT_S,
                 )
                 reductions.append(member)
-                services = {"reduce": member.answer}
-                services |= {"reduce-chunk": member.answer_chunk} if chunked else {}
+                services = {"reduce": member.answer, "reduce-chunk": member.answer_chunk}
                 for name, answer in services.items():
                     await Service(host, name, answer=answer, accept=lambda *_: None).start()
             network.link(*group[:2]).bytes_per_s = bytes_per_s
@@ -104,7 +103,3 @@ def test_a_trickle_times_out() -> None:
     results, seconds = reduce(2, 2, 200.0)
     assert [type(result) for result in results] == [ReductionFailedError] * 2
     assert seconds < 2 * WAIT_S
-
-
-def test_peers_without_the_chunk_service_send_whole_parts() -> None:
-    check(reduce(3, 3, 1e6, chunked=False)[0], 3)

@@ -8,15 +8,12 @@ import pytest
 import torch
 import trio
 
-from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.pipeline.calls import DirectCall, PushCall, WorkCall
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import decode, encode
-from murmura.swarm.pipeline.services import wire_of
 from murmura.swarm.pipeline.transfer.direct import DirectTransfer
 from murmura.swarm.runtime.calls import Refusal
 from testkit import virtual_time
-from testkit.swarm.pipeline import small_swarm
 from testkit.swarm.pipeline.small_swarm import SmallSwarm, call_of, open_swarm, small_run
 from tests.swarm.pipeline.strangers import Stranger, stranger_at
 
@@ -151,67 +148,6 @@ def test_a_refused_push_is_fetched(monkeypatch: pytest.MonkeyPatch, code: str) -
 
     monkeypatch.setattr(DirectTransfer, "take", refuse)
     assert virtual_time.run(train_without_replicas) == [True] * (6 * 4)
-
-
-def as_earlier_release(peer, wire, rejected: list[dict]):
-    """Return the services of a member that predates pushes. It rejects every call that mentions one."""
-
-    async def answer(incoming):
-        call = incoming.message
-        if call["op"] == "push" or call.keys() & {"push_to", "pushed", "unless_pushed"}:
-            rejected.append(call)
-            raise RemoteProtocolError("unknown field")
-        return await peer.answer_stage(incoming)
-
-    services = {name: endpoint for name, endpoint in wire.items() if name != "stage-push"}
-    return services | {"stage": dataclasses.replace(wire["stage"], answer=answer)}
-
-
-@pytest.mark.parametrize("old_stage", [1, 2])
-def test_an_earlier_release_is_never_told_of_pushes(
-    monkeypatch: pytest.MonkeyPatch, old_stage: int
-) -> None:
-    rejected: list[dict] = []
-
-    async def main() -> None:
-        async with open_swarm(direct_run(steps=3, replicas=1)) as swarm:
-
-            def wire(peer):
-                is_old = len(swarm.nodes) == old_stage + 1
-                return (
-                    as_earlier_release(peer, wire_of(peer), rejected) if is_old else wire_of(peer)
-                )
-
-            monkeypatch.setattr(small_swarm, "wire_of", wire)
-            pushed = trio.Event()
-            for stage in range(3):
-                node = await swarm.node(stage=stage, train=stage == 0)
-                node.at(PUSH, pushed.set)
-            await swarm.finished()
-            swarm.check_equals_reference()
-            assert pushed.is_set() == (old_stage == 2)  # between the two upgraded stages
-
-    virtual_time.run(main)
-    assert rejected == []
-
-
-@pytest.mark.slow
-def test_a_member_that_is_downgraded_rejects_only_the_calls_in_flight() -> None:
-    rejected: list[dict] = []
-
-    async def main() -> None:
-        async with open_swarm(direct_run(steps=6, replicas=1)) as swarm:
-            for stage in range(3):
-                node = await swarm.node(stage=stage, train=stage == 0)
-                for other in swarm.others(node):
-                    swarm.network.link(node.peer_id, other).delay_s = 0.05
-            await swarm.until_step(2)
-            await node.endpoints.open(as_earlier_release(node.peer, wire_of(node.peer), rejected))
-            await swarm.finished()
-            swarm.check_equals_reference()
-
-    virtual_time.run(main)
-    assert {call["work"]["step"] for call in rejected} == {3}
 
 
 def test_a_push_needs_a_lease_and_the_adjacent_stage_and_serves_one_attempt() -> None:

@@ -30,7 +30,7 @@ from murmura.swarm.pipeline.generation import Generation
 from murmura.swarm.pipeline.services import wire_of
 from murmura.swarm.results.staged_inference.client import ANSWERS_MAX
 from murmura.swarm.results.staged_inference.samples import Samples
-from murmura.swarm.runtime.calls import Answer, Caller, CallError
+from murmura.swarm.runtime.calls import Caller, CallError
 from murmura.swarm.runtime.hosting.compute import ComputeThread
 from murmura.swarm.runtime.tensors.wire import from_wire, to_wire
 from testkit import virtual_time
@@ -257,19 +257,18 @@ def test_generation_calls_keep_the_form_of_earlier_releases():
     assert sent == fields | {"weights": {"term": 0, "step": 2}}
 
 
-async def record_feeds(node, calls, *, is_old=False):
+async def record_feeds(node, calls):
     async def answer(incoming):
         if incoming.message["kind"] == "feed":
             calls.append(incoming.message)
-        reply = await node.generation.server.answer(incoming)
-        return Answer(None, reply.tensors) if is_old else reply
+        return await node.generation.server.answer(incoming)
 
     await answer_with(node, answer)
 
 
 @pytest.mark.slow
 @in_virtual_time
-async def test_activations_are_compressed_and_an_earlier_host_gets_only_keys_that_it_knows():
+async def test_interactive_activations_are_compressed():
     async with generating((0, 1), (1 << 20,) * 2) as (swarm, client):
         await record_feeds(swarm.nodes[1], calls := [])
         exact = (await client.feed(client.open(), TEXT)).dense(256)
@@ -278,11 +277,6 @@ async def test_activations_are_compressed_and_an_earlier_host_gets_only_keys_tha
             found = await client.feed(client.open(interactive=True), TEXT)
             assert (calls[-1]["sent_as"], calls[-1]["urgent"]) == (coding, True)
             assert 0 < (found.dense(256) - exact).norm() < 0.02 * exact.norm()
-        await record_feeds(swarm.nodes[1], calls, is_old=True)
-        check(swarm, await client.feed(client.open(interactive=True), TEXT), step=0)
-        assert calls[-1].keys() == {"kind", "session", "stage", "weights", "position", "count"}
-        with pytest.raises(GenerationError, match="drafts need a newer release"):
-            await client.verify(client.open(interactive=True), TEXT, drafts=1, discard=0)
 
 
 @in_virtual_time

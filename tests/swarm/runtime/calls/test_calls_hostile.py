@@ -324,6 +324,7 @@ RUN, OTHER_RUN = RunID(b"r" * 32), RunID(b"o" * 32)
         (Hello(run=OTHER_RUN), b"the key", "wrong-run"),
         (Hello(run=None), b"the key", "wrong-run"),
         (Hello(run=RUN, wire_version=2), b"the key", "wrong-version"),
+        (Hello(run=RUN, software="0.10.0"), b"the key", "wrong-version"),
         (Hello(run=RUN), b"another key", "wrong-key"),
         (Hello(run=RUN), None, "wrong-key"),
     ],
@@ -391,6 +392,26 @@ def test_a_service_that_breaks_the_protocol_is_blamed_by_its_caller(reply: bytes
                 await pair.call("x", deadline_s=1000.0)
             assert caught.value.peer == pair.there.peer_id
             assert guard.faults() == {pair.there.peer_id: 1}
+            assert pair.caller.statistics().streams_open == 0
+
+    run(main)
+
+
+def test_the_answer_of_an_old_release_is_refused_without_blame() -> None:
+    async def main() -> None:
+        guard = Guard()
+        async with two_nodes(guard=guard, caller_guard=guard) as pair:
+
+            async def answer(stream: Stream) -> None:
+                await stream.receive_some(1 << 16)
+                await stream.send_all(encode_frame(FrameKind.HELLO, {"software": "0.10.0"}))
+                await stream.send_all(encode_frame(FrameKind.REPLY, None))
+                await trio.sleep_forever()
+
+            await pair.there.serve(protocol_of(SERVICE), answer)
+            with pytest.raises(CallError, match=r"wrong-version.*0\.10\.0.*upgrade"):
+                await pair.call("x")
+            assert not guard.faults()
             assert pair.caller.statistics().streams_open == 0
 
     run(main)
