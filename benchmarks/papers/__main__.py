@@ -1,7 +1,7 @@
 """Repeat the experiments of Learning@home, BTARD, variance-corrected gossip and SWARM.
 
 All run on one core, in virtual time or in lockstep, so machine load does not change the figures.
-Prints one JSON object, and exits with 1 if a figure has regressed. docs/results.md has the method.
+Prints one JSON object, and exits with 1 if a figure has regressed. benchmarks/README.md has the method.
 """
 
 from __future__ import annotations

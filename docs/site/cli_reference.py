@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import click
 
-from murmura.node.commands.cli.entry import murmura
+from murmura.node.commands.cli.entry import SHOWS_ALL, murmura
 
 _COMMON = ("--json", "--state-dir", "--runtime-dir", "--config")
 
@@ -20,6 +20,7 @@ def page() -> Iterator[str]:
     )
     settings = murmura.context_settings | {"help_option_names": []}
     context = click.Context(murmura, info_name="murmura", terminal_width=88, **settings)
+    context.meta[SHOWS_ALL] = True
     status = murmura.get_command(context, "status")
     common = [param.get_help_record(context) for param in status.params if param.opts[0] in _COMMON]
     yield "Every command takes `-h` or `--help`, and many take these options:"

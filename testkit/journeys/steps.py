@@ -49,6 +49,12 @@ def edit_run_file(machine, *, steps, peers_to_start=None):
     return path
 
 
+def kept_run_file(machine):
+    """Return the run file that `murmura train` has written."""
+    (path,) = machine.home.glob(".local/state/murmura/texts/*.toml")
+    return path
+
+
 def watch(machine, command):
     screen = machine.start(command)
     screen.expect(r"loss.*\d\.\d")

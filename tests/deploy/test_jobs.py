@@ -40,7 +40,7 @@ def new_pod(manifests, tmp_path_factory):
 
 
 def test_the_pods_run_the_quick_start_and_its_model_outlives_them(manifests, new_pod):
-    train, _, chat = map(shlex.split, commands("README.md", "Quick start"))
+    _, train, chat, _ = map(shlex.split, commands("README.md", "Quick start"))
     first = new_pod("train")
     assert first.container["args"] == [*train[1:], "--stay"]
     first.container["args"] += ["--members", "2", "--epochs", "4", "--no-rehearse"]

@@ -78,7 +78,7 @@ def test_the_manual_submits_the_quick_start():
     (line,) = commands("deploy/README.md", "Slurm")
     _, _, script, *arguments = shlex.split(line)
     assert REPOSITORY / script == SCRIPT
-    assert arguments == shlex.split(commands("README.md", "Quick start")[0])[2:]
+    assert arguments == shlex.split(commands("README.md", "Quick start")[1])[2:]
 
 
 def test_a_job_saves_at_its_time_limit_and_the_next_one_finishes(tmp_path_factory):

@@ -3,6 +3,7 @@
 import random
 import tomllib
 
+from testkit.journeys.steps import kept_run_file
 from testkit.swarm.data.shards.corpora import write_shard
 from testkit.swarm.huggingface.folders import LETTER
 
@@ -26,7 +27,7 @@ def transformers_loss(machine, text):
     from safetensors.torch import load_file
     from transformers import AutoModelForCausalLM, AutoTokenizer
 
-    run = tomllib.loads((machine.home / "run.toml").read_text())
+    run = tomllib.loads(kept_run_file(machine).read_text())
     stored = load_file(next(machine.home.glob("**/validation.safetensors")))
     rows = stored["tokens"].long().tensor_split(stored["ends"][:-1])
     rows = rows[: run["training"]["evaluation_samples"]]

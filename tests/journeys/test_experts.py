@@ -20,22 +20,19 @@ FAQS = {
 
 @pytest.mark.parametrize("machines", [3], indirect=True)
 def test_one_member_serves_three_faqs_after_the_others_have_left(machines):
-    new, start, invite, *joins, listing, serve = commands("docs/own-data.md", "Routed experts")
+    train, *joins, listing, serve = commands("docs/own-data.md", "Routed experts")
     founder, _, last = machines
     write_chat_model(founder)
     for machine, (name, (question, answer)) in zip(machines, FAQS.items(), strict=True):
         rows = [f"{question.format(n)},{answer}" for n in range(8)]
         (machine.home / f"{name}.csv").write_text("\n".join(["question,answer", *rows]))
-    founder.run(f"{new} --no-rehearse")  # a random model has nothing to keep
 
-    first = founder.start(start)
+    first = founder.start(f"{train} --no-rehearse")  # a random model has nothing to keep
     first.reaches("finished")
-    invited = founder.run(invite).strip()
-    for machine, join in zip(machines[1:], joins, strict=True):
-        node = machine.start(join, invited)
-        node.reaches("copies")
-        if machine is not last:
-            stop(node)
+    second_join, third_join = (f"{join} --yes" for join in joins)
+    assert machines[1].start(second_join, first.invite()).wait() == 0
+    node = last.start(third_join, first.invite())
+    node.reaches("copies")
     node.until(lambda: last.training()["experts"] == len(FAQS), every_s=1.0)
     stop(first)
 

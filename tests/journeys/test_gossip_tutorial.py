@@ -11,7 +11,7 @@ pytestmark = pytest.mark.process
 
 def test_two_machines_export_the_same_model(machines):
     (train,) = commands("docs/performance.md", "Gossip")
-    _, join, _ = commands("README.md", "Quick start")
+    *_, join = commands("README.md", "Quick start")
     founder, joiner = machines
     letters = write_letters(founder)
     first = founder.start(f"{train} --stay")

@@ -5,7 +5,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 
 import pytest
 
-from testkit.journeys.pages import commands, joining
+from testkit.journeys.pages import commands
 from testkit.journeys.steps import MODEL, finish, stop
 from testkit.swarm.data.shards.corpora import write_tokenizer
 from tests.journeys.corpus import transformers_loss, write_corpus
@@ -15,17 +15,14 @@ pytestmark = pytest.mark.process
 
 def test_two_machines_train_a_mixture_that_neither_holds(machines):
     page = "docs/pretraining.md"
-    new, start, experts, export = commands(page, "A large mixture")
-    invite, join = joining()
+    train, join, experts = commands(page, "A large mixture")
     founder, joiner = machines
     text = write_corpus(founder.home / "corpus")
     write_tokenizer(founder.home / MODEL)
 
-    small = new.replace("150M --moe 16", "100k --moe 4 --passes 0.2 --batch 8")
-    founder.run(small.replace("--members 3", "--members 2"))
-    first = founder.start(start)
-    first.expect("murmura invite|murmura1")
-    second = joiner.start(join, founder.run(invite).strip())
+    small = train.replace("150M --moe 16", "100k --moe 4 --passes 0.2 --batch 8")
+    first = founder.start(small.replace("--members 3", "--members 2 --stay"))
+    second = joiner.start(f"{join} --yes --stay", first.invite())
     reported = finish(first, second, tolerance=0.003)  # each rounds the other's experts to 8 bits
 
     for machine in machines:
@@ -33,7 +30,7 @@ def test_two_machines_train_a_mixture_that_neither_holds(machines):
         assert status["experts_hosted"] == status["experts"] // 2
         assert status["parameters_in_memory"] < 0.7 * status["parameters"]
     assert "ffn1" in founder.run(experts)
-    founder.run(export)
+    first.expect("Saved: ")
     continued = founder.run("murmura generate model/ 'Dear friend,' --temperature 0")
     assert json.loads(founder.run("murmura eval model/ corpus/1.parquet --limit 2 --json"))["text"]
     assert "apples" in joiner.run("echo Dear friend, | murmura chat --temperature 0")

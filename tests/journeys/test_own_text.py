@@ -41,6 +41,6 @@ def test_two_machines_train_on_a_text_across_a_restart(machines):
 
 
 def test_the_demo_passes_its_own_checks(machines):
-    (demo,) = commands("README.md", "Installation")
+    (demo,) = commands("README.md", "What a node does")
     machines[0].run(demo)
     assert (machines[0].home / "murmura-demo.safetensors").is_file()

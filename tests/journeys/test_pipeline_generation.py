@@ -1,11 +1,9 @@
 """docs/pipelines.md: the `openai` client gets a tuned answer from the stages."""
 
-import re
-
 import pytest
 
-from testkit.journeys.pages import blocks, commands, joining
-from testkit.journeys.steps import edit_run_file, stop, write_chat_model
+from testkit.journeys.pages import blocks, commands
+from testkit.journeys.steps import stop, write_chat_model
 
 pytestmark = [pytest.mark.process, pytest.mark.journey]
 
@@ -16,27 +14,20 @@ STEPS = 60
 
 
 def test_a_tuned_answer_from_a_model_that_no_process_holds(machines):
-    new, start, serve, _ = commands(PAGE, SECTION)  # the contract of all modes tests drafts
-    invite, join = joining()
+    train, join, serve, _ = commands(PAGE, SECTION)  # the contract of all modes tests drafts
     (program,) = blocks(PAGE, "python", SECTION)
     founder, joiner = machines
     base = write_chat_model(founder)
     rows = [f"{q}{'?' * n},{a}" for n in range(10) for q, a in ANSWERS.items()]
     (founder.home / "faq.csv").write_text("\n".join(["question,answer", *rows]))
-    founder.run(f"{new} --all-weights --no-rehearse")  # a random model has nothing to adapt or keep
-    run_file = edit_run_file(founder, steps=STEPS)
-    # The default is for a pretrained model, and this one is random.
-    text, found = re.subn(r"(?m)^lr = .*", "lr = 0.01", run_file.read_text())
-    assert found == 1
-    run_file.write_text(text)
-
-    first = founder.start(start)
-    first.expect("murmura invite")
-    second = joiner.start(join, founder.run(invite).strip())
+    # The defaults are for a pretrained model. This one is random, and has nothing to adapt or keep.
+    first = founder.start(f"{train} --all-weights --no-rehearse --lr 0.01 --batch 4 --epochs 12")
+    second = joiner.start(f"{join} --yes", first.invite())
     for node in first, second:
         sample = node.until(lambda node=node: final_sample(node.machine), every_s=1.0)
         assert sample["text"] == ANSWERS[sample["prompt"].rstrip("?") + "?"]
     assert f"| {sample['text']} (step {STEPS})" in joiner.attempt("murmura status").stdout
+    first.expect("Saved: ")
     (base / "model.safetensors").unlink()
     before = [machine.training() for machine in machines]
 

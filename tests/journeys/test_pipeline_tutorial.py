@@ -6,8 +6,8 @@ import shutil
 import pytest
 
 from testkit.fakes import local_hub
-from testkit.journeys.pages import blocks, commands, joining
-from testkit.journeys.steps import edit_run_file, stop
+from testkit.journeys.pages import blocks, commands
+from testkit.journeys.steps import stop
 from testkit.swarm.huggingface.families import write_family
 
 pytestmark = pytest.mark.process
@@ -30,27 +30,21 @@ def base(machines, tmp_path):
         yield folder
 
 
-def write_run(owner, new):
+def with_tiny_model(owner, train):
+    """Write 20 rows, and return the command that trains `STEPS` on them."""
     rows = [f"{q}{'?' * n},{a}" for n in range(10) for q, a in ANSWERS.items()]
     (owner.home / "faq.csv").write_text("\n".join(["question,answer", *rows]))
-    new = new.replace("--passes 30", "--tflops 20 --upload 20Mbit")
-    owner.run(new.replace("HuggingFaceTB/SmolLM2-135M-Instruct", f"{local_hub.MODEL} --batch 3"))
-    edit_run_file(owner, steps=STEPS)
+    train = train.replace("--epochs 30", "--epochs 45 --batch 3 --tflops 20 --upload 20Mbit")
+    return train.replace("HuggingFaceTB/SmolLM2-135M-Instruct", local_hub.MODEL)
 
 
 @pytest.mark.parametrize("machines", [3], indirect=True)
 def test_two_members_finish_what_three_began(machines, base):
-    new, plan, start, status, leave, recut, *finish = commands(PAGE, SECTION)
-    invite, join = joining()
-    evaluate, halt, export = finish
+    train, join, status, plan, leave, recut, evaluate, halt, export = commands(PAGE, SECTION)
     owner, friend, leaver = machines
-    write_run(owner, new)
+    first = owner.start(with_tiny_model(owner, train))
+    second, third = (each.start(f"{join} --yes", first.invite()) for each in (friend, leaver))
     assert "limited by" in owner.run(plan)
-
-    first = owner.start(start)
-    first.expect("murmura invite")
-    code = owner.run(invite).strip()
-    second, third = friend.start(join, code), leaver.start(join, code)
     third.reaches("step")
     handed_over = int(re.search(r"handed over stage \d at step (\d+)", leaver.run(leave))[1])
     assert third.wait() == 0
@@ -64,6 +58,7 @@ def test_two_members_finish_what_three_began(machines, base):
     assert "8 of 8" in friend.run(evaluate)
     friend.run(halt)
     assert second.wait() == 0
+    first.expect("Saved: ")
     stop(first)
     shutil.rmtree(owner.home)
 

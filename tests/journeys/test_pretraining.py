@@ -2,7 +2,7 @@
 
 import pytest
 
-from testkit.journeys.pages import commands, joining
+from testkit.journeys.pages import commands
 from testkit.journeys.steps import MODEL, finish, stop
 from testkit.swarm.data.shards.corpora import write_tokenizer
 from tests.journeys.corpus import transformers_loss, write_corpus
@@ -18,8 +18,8 @@ CACHE_BYTES = 10**6
     ids=["collective", "pipeline"],
 )
 def test_two_machines_pretrain_on_more_than_they_cache(machines, flags):
-    new, plan, start, export, generate = commands("docs/pretraining.md", "At real size")
-    invite, join = joining()
+    new, plan, train, generate = commands("docs/pretraining.md", "At real size")
+    *_, join = commands("README.md", "Quick start")
     founder, joiner = machines
     text = write_corpus(founder.home / "corpus")
     write_tokenizer(founder.home / MODEL)
@@ -27,11 +27,11 @@ def test_two_machines_pretrain_on_more_than_they_cache(machines, flags):
     for machine in machines:
         machine.environment["MURMURA_SHARD_CACHE_MB"] = str(CACHE_BYTES // 10**6)
 
-    founder.run(new.replace("150M", f"50k --passes 0.6 --batch 8 {flags}"))
+    small = f"50k --passes 0.6 --batch 8 {flags}"
+    founder.run(new.replace("150M", small))
     founder.run(plan)
-    first = founder.start(start)
-    first.expect("murmura invite|murmura1")
-    second = joiner.start(join, founder.run(invite).strip())
+    first = founder.start(train.replace("150M", f"{small} --stay"))
+    second = joiner.start(f"{join} --yes --stay", first.invite())
     reported = finish(first, second)
 
     fetched = joiner.training()["shards"]
@@ -40,8 +40,8 @@ def test_two_machines_pretrain_on_more_than_they_cache(machines, flags):
     for machine in machines:
         (cache,) = machine.home.glob("**/runs/*/shards")
         assert sum(path.stat().st_size for path in cache.iterdir()) <= CACHE_BYTES
-    founder.run(export)
-    founder.run(export.replace("model/", "model.gguf"))
+    first.expect("Saved: ")
+    founder.run("murmura export model.gguf")
     stop(first, second)
     assert transformers_loss(founder, text) == pytest.approx(reported, abs=1e-3)
     assert reported < 1.5  # untrained: ln 320 = 5.8

@@ -7,6 +7,7 @@ import pytest
 from testkit.fakes import local_hub
 from testkit.journeys.pages import commands
 from testkit.journeys.steps import stop, write_chat_model, write_faq
+from testkit.node.processes import REPOSITORY
 from testkit.swarm.huggingface.families import write_family
 
 pytestmark = pytest.mark.process
@@ -16,7 +17,7 @@ LINES_MAX = 12
 
 
 def start_both(machines, options, joining):
-    train, join, _ = commands("README.md", "Quick start")
+    _, train, _, join = commands("README.md", "Quick start")
     write_faq(machines[0])
     write_chat_model(machines[0])
     first = machines[0].start(f"{train} --teach skill --epochs 2 {options}")
@@ -51,7 +52,7 @@ def answer_of(machine, command):
 
 @pytest.mark.journey
 def test_two_machines_train_and_chat(machines):
-    *_, chat = commands("README.md", "Quick start")
+    _, _, chat, _ = commands("README.md", "Quick start")
     owner, friend = machines
     first, second = start_both(machines, "--members 2", "")
     assert first.wait() == second.wait() == 0
@@ -62,8 +63,15 @@ def test_two_machines_train_and_chat(machines):
     assert first.invite() not in log
 
 
+def test_the_first_command_writes_the_example(machines):
+    write, *_ = commands("README.md", "Quick start")
+    machines[0].run(write)
+    written = (machines[0].home / "faq.csv").read_text()
+    assert written == (REPOSITORY / "examples/faq.csv").read_text()
+
+
 def test_two_stages_train_and_chat(machines):
-    *_, chat = commands("README.md", "Quick start")
+    _, _, chat, _ = commands("README.md", "Quick start")
     owner, friend = machines
     first, second = start_both(machines, "--stages 2 --lora 4 --stay", "--stay")
     assert answer_of(owner, chat) == answer_of(friend, "murmura chat")

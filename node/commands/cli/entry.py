@@ -73,7 +73,12 @@ _GROUPS: Final = {
 COMMANDS: Final = {name: text for group in _GROUPS.values() for name, text in group.items()}
 """Name -> summary. Kept here so that `murmura --help` imports no command."""
 ALIASES: Final = {"stop": "drain", "unban": "pardon"}
-_COMMON: Final = ("train", "join", "chat", "status", "invite", "stop", "runs", "doctor")
+_COMMON: Final = (
+    *("train", "join", "invite", "status", "pause", "resume", "stop"),
+    *("chat", "serve", "export", "runs", "doctor"),
+)
+SHOWS_ALL: Final = "murmura.shows_all"
+"""The key in `Context.meta` that makes the help list every command."""
 _MEANT: Final = {
     "finetune": "train",
     "fine-tune": "train",
@@ -106,7 +111,7 @@ class LazyGroup(click.Group):
         click.Command.format_options(self, ctx, formatter)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        if sys.stdout.isatty() and ctx.terminal_width is None:  # the manual sets a width
+        if not ctx.meta.get(SHOWS_ALL):
             _write_overview(formatter)
             return
         labels = {name: f"{name}, {alias}" for alias, name in ALIASES.items()}
@@ -138,16 +143,17 @@ class LazyGroup(click.Group):
 
 
 def _write_overview(formatter: click.HelpFormatter) -> None:
-    """Describe the common commands and only name the others, to fit a screen."""
-    with formatter.section("Common commands"):
+    with formatter.section("Commands"):
         formatter.write_dl([(name, COMMANDS[ALIASES.get(name, name)]) for name in _COMMON])
-    aliases = {name: alias for alias, name in ALIASES.items()}
-    rows = []
-    for heading, group in _GROUPS.items():
-        names = (aliases.get(name, name) for name in group)
-        rows.append((heading, ", ".join(name for name in names if name not in _COMMON)))
-    with formatter.section("More commands (see `murmura COMMAND --help`)"):
-        formatter.write_dl(rows)
+    formatter.write_paragraph()
+    formatter.write_text(f"`murmura --help-all` lists all {len(COMMANDS)} commands.")
+
+
+def _print_all_commands(ctx: click.Context, _param: click.Parameter, given: bool) -> None:
+    if given and not ctx.resilient_parsing:
+        ctx.meta[SHOWS_ALL] = True
+        click.echo(ctx.get_help())
+        ctx.exit()
 
 
 def _print_version(ctx: click.Context, _param: click.Parameter, given: bool) -> None:
@@ -166,6 +172,14 @@ def _print_version(ctx: click.Context, _param: click.Parameter, given: bool) -> 
     expose_value=False,
     callback=_print_version,
     help="Print the version and exit.",
+)
+@click.option(
+    "--help-all",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_print_all_commands,
+    help="List all commands and exit.",
 )
 def murmura() -> None:
     """Decentralized, fault-tolerant training of neural networks over the internet.

@@ -11,7 +11,7 @@ import pytest
 
 from murmura.node import exit_codes
 from murmura.node.commands.cli.commands.help import SHORTCUTS
-from murmura.node.commands.cli.entry import ALIASES, COMMANDS, murmura, run
+from murmura.node.commands.cli.entry import COMMANDS, murmura, run
 from murmura.node.machine.host.config import KEYS, flag_name
 
 ROOT = Path(__file__).parents[3]
@@ -96,7 +96,7 @@ def test_a_typo_suggests_the_nearest_command(
 def test_aliases_are_listed_and_resolve(
     alias: str, name: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(["--help"]) == exit_codes.OK
+    assert run(["--help-all"]) == exit_codes.OK
     assert f"  {name}, {alias} " in capsys.readouterr().out
     context = click.Context(murmura)
     assert murmura.resolve_command(context, [alias])[1] is murmura.get_command(context, name)
@@ -131,17 +131,20 @@ def test_run_lists_every_setting_once_under_a_heading(capsys: pytest.CaptureFixt
 
 
 def test_the_list_of_commands_fits_a_screen(capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(["--help"]) == exit_codes.OK
-    assert len(capsys.readouterr().out.splitlines()) <= 53
+    assert run(["--help-all"]) == exit_codes.OK
+    text = capsys.readouterr().out
+    assert len(text.splitlines()) <= 54
+    assert re.findall(r"(?m)^  (\w+)", text.partition("\nCommands:")[2]) == list(COMMANDS)
 
 
-def test_a_terminal_gets_a_short_overview_that_names_every_command(capsys, monkeypatch) -> None:
-    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+def test_the_help_has_a_dozen_commands_and_says_how_to_list_all(capsys, monkeypatch) -> None:
     monkeypatch.setenv("COLUMNS", "80")
     assert run(["--help"]) == exit_codes.OK
     text = capsys.readouterr().out
     assert len(text.splitlines()) <= 28
-    assert {ALIASES.get(word, word) for word in re.findall(r"\w+", text)} >= COMMANDS.keys()
+    listed = re.findall(r"(?m)^  (\w+)", text.partition("\nCommands:")[2])
+    assert (len(listed), listed[:2]) == (12, ["train", "join"])
+    assert "`murmura --help-all` lists all" in text
 
 
 def test_every_page_of_the_manual_is_a_topic() -> None:
