@@ -49,14 +49,17 @@ def write_run(folder, released, mode):
     return ("--run", str(run), *USUAL), ("--data", str(text), *USUAL)
 
 
-def train_together(nodes, mode, step):
-    """Wait until all nodes are past a step, and return the furthest one."""
+def train_together(nodes, mode, earlier=(0, 0, 0)):
+    """Wait until each node is `STEPS` past its earlier step, and return their steps."""
 
-    def has_trained(status):
-        section = status["services"].get(mode, {})
-        return (section.get("step") or 0) >= step and TOGETHER[mode](section)
+    def step_of(node, least):
+        def has_trained(status):
+            section = status["services"].get(mode, {})
+            return (section.get("step") or 0) >= least and TOGETHER[mode](section)
 
-    return max(node.wait_until(has_trained, PATIENCE_S)["services"][mode]["step"] for node in nodes)
+        return node.wait_until(has_trained, PATIENCE_S)["services"][mode]["step"]
+
+    return [step_of(node, step + STEPS) for node, step in zip(nodes, earlier, strict=True)]
 
 
 @pytest.mark.parametrize("releases", ["new new old", "old old new"])
@@ -74,7 +77,7 @@ def test_releases_train_together_without_protocol_faults(
             nodes.append(stack.enter_context(LocalNode(folder / str(number), *flags, **options)))
             nodes[-1].wait_ready(PATIENCE_S)
             flags = ("--join", nodes[0].ask("invite")["invite"], *of_members)
-        train_together(nodes, mode, STEPS)
+        train_together(nodes, mode)
         for node in nodes:
             assert node.ask("status")["network"]["faults"] == 0, node.tail()
 
@@ -95,13 +98,13 @@ def test_a_fleet_is_upgraded_one_node_at_a_time(tmp_path_factory, released, mode
         nodes = [start(0, first, **released)]
         later = ("--join", nodes[0].ask("invite")["invite"], *of_members)
         nodes += [start(number, later, **released) for number in (1, 2)]
-        step = train_together(nodes, mode, STEPS)
+        steps = train_together(nodes, mode)
         for number, flags in enumerate([first, later, later]):
             before = nodes[number].ask("status")
             assert exit_code_of_status(nodes[number]) == 0, "the new command reads the old node"
             assert nodes[number].stop() == 0
             node = nodes[number] = start(number, flags)
-            step = train_together(nodes, mode, step + STEPS)
+            steps = train_together(nodes, mode, steps)
             after = node.wait_until(lambda status: status["healthy"], PATIENCE_S)
             assert exit_code_of_status(node) == 0
             assert after["node"]["peer_id"] == before["node"]["peer_id"]
