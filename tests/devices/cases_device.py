@@ -124,17 +124,13 @@ def test_a_second_gpu_trains_and_does_not_mix_with_the_first(card):
 def test_the_gpus_of_a_machine_are_listed_by_index(card, capsys):
     card.count = 2
     gpu_memory._main("all")
-    assert list(dict(map(gpu_memory._parsed, capsys.readouterr().out.split()))) == [
-        "cuda:0",
-        "cuda:1",
-    ]
+    assert list(gpu_memory._parsed(capsys.readouterr().out)) == ["cuda:0", "cuda:1"]
 
 
 @pytest.mark.parametrize("wanted", ["auto", "cuda"])
 def test_a_gpu_that_is_too_full_for_its_test_still_has_a_size(card, capsys, wanted):
     card.capacity = 1
     gpu_memory._main(wanted)
-    assert gpu_memory._parsed(capsys.readouterr().out.strip()) == (
-        "cuda:0",
-        gpu_memory.Reading(0, 1, product="simulated"),
-    )
+    assert gpu_memory._parsed(capsys.readouterr().out) == {
+        "cuda:0": gpu_memory.Reading(0, 1, product="simulated")
+    }

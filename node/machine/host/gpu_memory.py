@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Final
-from urllib.parse import quote, unquote
 
 from murmura.node.machine.host.gpus import has_driver
 from murmura.swarm.runtime.hosting.device_names import ALL, device_names
@@ -92,18 +92,15 @@ def _query(wanted: str) -> dict[str, Reading]:
         done = subprocess.run(
             [*_QUERY, wanted], capture_output=True, timeout=_TIMEOUT_S, check=True
         )
-        return dict(_parsed(word) for word in done.stdout.rpartition(b"\n")[2].decode().split())
+        return _parsed(done.stdout.decode(errors="replace"))
     except (OSError, ValueError, subprocess.SubprocessError):
         return {}  # training and `murmura doctor` report the cause
 
 
-def _parsed(word: str) -> tuple[str, Reading]:
-    """Read `FREE[,TOTAL,NAME,UUID[,PRODUCT]]`. Raises ValueError."""
-    free, *details = word.split(",")
-    if not details:
-        return "cuda:0", Reading(int(free))
-    total, name, uuid, *product = details
-    return name, Reading(int(free), int(total), uuid, *map(unquote, product[:1]))
+def _parsed(output: str) -> dict[str, Reading]:
+    """Read the last line, because libraries may have printed others. Raises ValueError."""
+    readings = json.loads(output.rpartition("\n")[2])
+    return {name: Reading(**fields) for name, fields in readings.items()}
 
 
 def _main(wanted: str) -> None:
@@ -113,14 +110,14 @@ def _main(wanted: str) -> None:
     working = []
     with suppress(DeviceError):
         working = [gpu for gpu in device.find_devices(wanted) if gpu != "cpu"]
-    words = []
+    readings = {}
     for gpu in working or filter(None, [device.choice.full]):
         with suppress(RuntimeError):  # a broken GPU will not be used
             free = device.free_bytes(gpu) if working else 0
             total, uuid = device.size_and_uuid(gpu)
-            product = quote(device.product_name(gpu))
-            words.append(f"{free},{total},cuda:{gpu.partition(':')[2]},{uuid},{product}")
-    sys.stdout.write("\n" + " ".join(words))
+            reading = Reading(free, total, uuid, device.product_name(gpu))
+            readings[f"cuda:{gpu.partition(':')[2]}"] = asdict(reading)
+    sys.stdout.write("\n" + json.dumps(readings))
 
 
 if __name__ == "__main__":

@@ -1,5 +1,8 @@
 """A run is planned for the machine's whole card, whatever other programs hold of it."""
 
+import json
+from dataclasses import asdict
+
 import click
 import pytest
 from hypothesis import given
@@ -16,9 +19,10 @@ from testkit.catalogue.plans import JOBS, plan
 
 @pytest.fixture
 def machine(monkeypatch, tmp_path):
-    def machine(free_gigabytes, product="NVIDIA%20GeForce%20RTX%204090"):
-        reading = f"{free_gigabytes << 30},{24 << 30},cuda:0,,{product}"
-        monkeypatch.setattr(gpu_memory, "_QUERY", ("sh", "-c", f"printf %s {reading}"))
+    def machine(free_gigabytes, product="NVIDIA GeForce RTX 4090"):
+        reading = gpu_memory.Reading(free_gigabytes << 30, 24 << 30, product=product)
+        output = json.dumps({"cuda:0": asdict(reading)})
+        monkeypatch.setattr(gpu_memory, "_QUERY", ("sh", "-c", 'printf %s "$0"', output))
         monkeypatch.setattr(gpu_memory, "_first_readings", {})
         monkeypatch.setattr(gpu_memory, "has_driver", lambda: True)
         monkeypatch.setattr(memory, "_smallest", lambda *_: 64 << 30)
