@@ -181,7 +181,7 @@ class PresenceTable:
         return due
 
     def sent(self, peer: PeerID, *, arrived: bool) -> None:
-        """Record the end of a call. Earlier releases lack the service, so retries back off."""
+        """Record the end of a call. Retries back off."""
         if (its := self._peers.get(peer)) is not None:
             its.is_sending = False
             its.sent = its.sent if arrived else None

@@ -140,7 +140,7 @@ class Timekeeping:
     async def _send(self, peer: PeerID, message: OwnRecords) -> None:
         self._sending.add(peer)
         try:
-            with suppress(*CALL_FAILURES):  # earlier releases do not have the service
+            with suppress(*CALL_FAILURES):
                 await RECORDS.ask(self._caller, peer, message)
         finally:
             self._sending.remove(peer)

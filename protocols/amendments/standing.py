@@ -22,9 +22,9 @@ class Standing:
     """The step of the model that it trains. None on standby, while suspended, or without a model."""
     role: Annotated[str, Size(0, 64)] = ""
     keeps_state: bool = False
-    """It resumes from its own checkpoint after an amendment. Earlier releases do not."""
+    """It resumes from its own checkpoint after an amendment."""
     origin: Digest | None = None
-    """See `RunSpec.origin`. Earlier releases do not report it."""
+    """See `RunSpec.origin`."""
     members: Annotated[tuple[PeerID, ...], Size(0, MEMBERS_MAX)] = ()
     """The peers that it trains with."""
 

@@ -6,7 +6,7 @@
 | MeanCall | None | One chunk of a finished mean, as its owner encoded it |
 
 In a verified run, responses also carry the owner's signature of the whole shard. Otherwise that to a
-ChunkCall may carry a Receipt, which earlier releases ignore. Chunks are encoded in both
+ChunkCall may carry a Receipt. Chunks are encoded in both
 directions (`swarm.runtime.averaging.codecs`).
 """
 

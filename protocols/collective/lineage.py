@@ -1,4 +1,4 @@
-"""The calls of the service `lineage`, which earlier releases do not have.
+"""The calls of the service `lineage`.
 
 | request | answer |
 |---|---|

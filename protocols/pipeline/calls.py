@@ -18,7 +18,7 @@ from murmura.protocols.untrusted import decode_untrusted
 
 STAGE_SERVICE: Final = "stage"
 PUSH_SERVICE: Final = "stage-push"
-"""Carries pushes, and fetches that wait for one, so that neither can reach an earlier release."""
+"""Carries pushes, and fetches that wait for one."""
 StageIndex = Annotated[int, Range(0, 1023)]
 Made: TypeAlias = Literal["output", "gradient"]
 """A stage's results: activations for the next stage, and its input's gradient for the previous one."""

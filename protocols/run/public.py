@@ -17,7 +17,7 @@ from murmura.protocols.untrusted import decode_untrusted, decoder_of
 STATUS_SERVICE: Final = "status"
 RUN_SERVICE: Final = "run"
 CONTRIBUTIONS_REQUEST: Final = {"contributions": True}
-"""Asks the `status` service for a DetailedStatus. Earlier releases ignore it."""
+"""Asks the `status` service for a DetailedStatus."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

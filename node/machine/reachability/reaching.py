@@ -86,7 +86,7 @@ class Reaching:
 
     async def _ask(self, peer: PeerID, request: ReachRequest, answers: list[ReachReply]) -> None:
         caller = self._machine.relay_callers.get(peer, self._caller)
-        with suppress(*CALL_FAILURES):  # earlier releases lack this request
+        with suppress(*CALL_FAILURES):
             answers.append(await REACH.ask(caller, peer, request))
 
 

@@ -1,4 +1,4 @@
-"""The speeds that peers in reserve claim, under the service `seats`. Earlier releases claim none."""
+"""The speeds that peers in reserve claim, under the service `seats`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The `moe-accusations` service, which earlier releases lack, and the exclusions that follow from it.
+"""The `moe-accusations` service, and the exclusions that follow from it.
 
 Rules:
 - Responses are not signed, so a member states only what its own checks have found. It repeats that

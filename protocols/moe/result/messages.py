@@ -1,4 +1,4 @@
-"""Messages of the `moe-members` service, which releases before 0.9 lack.
+"""Messages of the `moe-members` service.
 
 | request | reply |
 |---|---|

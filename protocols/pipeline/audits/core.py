@@ -120,7 +120,7 @@ class Audits:
         self._heard: dict[PeerID, tuple[float, FindingsReport]] = {}
         self._told: dict[PeerID, tuple[float, tuple[FindingsReport, Repeat | None]]] = {}
         self._have_settled: dict[PeerID, bool] = {}
-        """By the members' accounts of the last step. Releases before 0.11 send none."""
+        """By the members' accounts of the last step."""
         self._finished_s = self._interrupted_s = math.inf
 
     @property

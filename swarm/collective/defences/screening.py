@@ -388,7 +388,7 @@ class Screening(Defence):
     async def _ask(self, ballot: _Ballot, tally: Tally, voter: PeerID, round_s: float) -> None:
         caller = self._resources.caller
         vote = Vote()
-        with suppress(*CALL_FAILURES):  # earlier releases do not have the service
+        with suppress(*CALL_FAILURES):
             timeout_s = _VOTE_S + _PATIENCE * round_s
             vote = await VOTES.ask(caller, voter, ballot.round, timeout_s=timeout_s)
         tally.count(voter, vote)

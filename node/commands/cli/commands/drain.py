@@ -75,7 +75,7 @@ def wait_for_exit(client: ControlClient, end: ControlClient, drain_s: float) -> 
     _wait_until_gone(client, drain_s)
     try:
         lost: dict[str, str] = end.answer(_POLL_S)["lost"]
-    except NodeError:  # killed before responding, or an earlier release
+    except NodeError:  # killed before responding
         return {}
     return lost
 
