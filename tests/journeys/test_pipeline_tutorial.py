@@ -38,13 +38,19 @@ def with_tiny_model(owner, train):
     return train.replace("HuggingFaceTB/SmolLM2-135M-Instruct", local_hub.MODEL)
 
 
+def test_a_run_is_forecast_before_it_starts(machines, base):
+    new, plan = commands(PAGE, "At real size")
+    owner = machines[0]
+    owner.run(with_tiny_model(owner, new.replace("MODEL", f"{local_hub.MODEL} --epochs 30")))
+    assert "limited by" in owner.run(plan)
+
+
 @pytest.mark.parametrize("machines", [3], indirect=True)
 def test_two_members_finish_what_three_began(machines, base):
-    train, join, status, plan, leave, recut, evaluate, halt, export = commands(PAGE, SECTION)
+    train, join, status, leave, recut, evaluate, halt, export = commands(PAGE, SECTION)
     owner, friend, leaver = machines
     first = owner.start(with_tiny_model(owner, train))
     second, third = (each.start(f"{join} --yes", first.invite()) for each in (friend, leaver))
-    assert "limited by" in owner.run(plan)
     third.reaches("step")
     handed_over = int(re.search(r"handed over stage \d at step (\d+)", leaver.run(leave))[1])
     assert third.wait() == 0
