@@ -9,10 +9,10 @@ from typing import Any, Final
 
 import trio
 
-from murmura.protocols.earlier_names import formerly
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import FrameKind, Limits, encode_frame
 from murmura.protocols.handshake import (
+    check_release,
     decode_error_reply_untrusted,
     decode_welcome_untrusted,
     protocol_of,
@@ -44,7 +44,6 @@ class CallerStatistics:
     casts_waiting: int
 
 
-@formerly(lulls="call_pauses")
 class Caller:
     """Calls peers' services under one Hello. Use only from the event loop.
 
@@ -280,9 +279,11 @@ class Caller:
                 f"a {head.kind.name} frame where a welcome was due", pooled.peer
             )
         try:
-            decode_welcome_untrusted(head.message)
+            welcome = decode_welcome_untrusted(head.message)
         except RemoteProtocolError as error:
             raise error.blaming(pooled.peer) from error
+        if refusal := check_release(welcome.software):
+            raise CallError(pooled.peer, refusal.code, refusal.reason)
         pooled.welcomed = True
 
     async def _cast_over(
