@@ -16,7 +16,7 @@ mixtures on GPUs. `murmura plan` [measures your machine](../performance.md).
 
 The CPU has 8 cores and 16 GB. The hosts of the T4, the RTX 3060 and the RTX 4090 have 12, 32 and \
 64 GB. The group has `--members 4 --upload 20Mbit`, or more members if the model needs them. A split model needs one such machine per stage, \
-on the same links. LoRA has rank 16, and QLoRA adds 4-bit base weights. A [streamed](../large-models.md) \
+on the same links. LoRA has rank 16, and QLoRA adds 4-bit base weights. A [streamed](../performance.md#models-that-exceed-the-card) \
 model keeps frozen layers in host memory, or on the disk of a machine without a GPU. Downloads \
 are not in the times, but they count in the choice between streaming and stages."""
 
