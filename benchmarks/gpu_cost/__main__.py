@@ -42,6 +42,9 @@ RECORDS: Final = {
     "mixture_launches_per_token": Record(18.3, noise=1),
     "mixture_waits_per_microbatch": Record(27, noise=1),
     "t4_stage_time_to_3060": Record(1.35, noise=0.05),
+    "streamed_32b_tokens_s": Record(105, noise=3),
+    "streamed_30b_mixture_tokens_s": Record(597, noise=20),
+    "four_streamed_to_pipeline": Record(0.76, noise=0.03),
 }
 """The counts are exact, but they change slightly with the versions of the libraries."""
 _PROCESSES_MAX: Final = 2
