@@ -18,6 +18,7 @@ from murmura.node.stored.forecast.cards import card_named
 from murmura.node.stored.forecast.comparison import best_plan, plans
 from murmura.node.stored.forecast.hardware import FlopRate
 from murmura.node.stored.forecast.joining import RunState
+from murmura.node.stored.forecast.memory import resident_layers_max
 from murmura.node.stored.forecast.plan import plan_for
 from murmura.node.stored.forecast.requirements import Storage
 from murmura.protocols.notes import Level, Topic
@@ -112,6 +113,14 @@ def test_too_little_memory_or_disk_for_streaming_is_refused_with_the_amounts():
     check_disk(run, found, downloads=False)
     with pytest.raises(ConfigError, match=r"15.4 GB for its frozen layers and 61.1 GB.*has 50.0"):
         check_disk(run, found, downloads=True)
+
+
+def test_a_joiner_counts_the_layers_that_it_must_map(tmp_path):
+    run = plan(LARGE, MACHINES["4090"]).run
+    small, large = (NodeConfig(device="cpu", memory_max_mb=mb) for mb in (6000, 18_000))
+    assert Storage.of(run, small, tmp_path).working_bytes == pytest.approx(13.96e9, rel=0.01)
+    assert 0 < resident_layers_max(run, small) < run.model.layers
+    assert resident_layers_max(run, small) < resident_layers_max(run, large)
 
 
 def test_the_gpu_decides_the_plan_and_not_the_cpu_beside_it():
