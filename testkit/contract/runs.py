@@ -32,7 +32,7 @@ def command(state_dir: Path, *arguments: object, stdin: str | None = None) -> Re
     return done
 
 
-def write_run(mode, folder, owner_dir):
+def write_run(mode, folder, owner_dir, *options):
     """Return the paths of a run file and of its data."""
     rows = [{"question": f"What is on shelf {n}?", "answer": str(n)} for n in range(6)]
     data = write_rows(folder / "faq.jsonl", rows)
@@ -42,7 +42,7 @@ def write_run(mode, folder, owner_dir):
         model = write_family("smollm2", folder / "model", num_hidden_layers=2)
     common = ("--model", model, "--teach", "skill", "--passes", "2", "--validation", "0.3")
     features = ("--rehearse", "--failover", "10")
-    text = command(owner_dir, "new", data, *common, *features, *OPTIONS[mode]).stdout
+    text = command(owner_dir, "new", data, *common, *features, *OPTIONS[mode], *options).stdout
     # This limit would make members with their own data skip the steps of an extension.
     text = re.sub(r"passes_max = \S+", "passes_max = 1e6", text)
     text, found = re.subn(
@@ -52,6 +52,11 @@ def write_run(mode, folder, owner_dir):
     path = folder / "run.toml"
     path.write_text(_without_spares(mode, text))
     return path, data
+
+
+def write_streamable_run(mode, folder, owner_dir):
+    """Like `write_run`. Adapters get a 16-bit base, since a node does not stream a float32 one."""
+    return write_run(mode, folder, owner_dir, *("--base-bits", "16") * ("--lora" in OPTIONS[mode]))
 
 
 def _without_spares(mode, text):

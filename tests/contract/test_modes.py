@@ -26,7 +26,12 @@ from testkit.contract.launcher import (
     STREAMS,
 )
 from testkit.contract.members import Member
-from testkit.contract.runs import write_lean_run, write_preference_run, write_run
+from testkit.contract.runs import (
+    write_lean_run,
+    write_preference_run,
+    write_run,
+    write_streamable_run,
+)
 from testkit.node.processes import daemons
 from testkit.node.short_runs import EXPORT_KEYS
 from testkit.node.status_types import TypeCheck
@@ -40,7 +45,7 @@ ENDLESS = 100_000
 @pytest.mark.guard
 @pytest.mark.parametrize("mode", MODES)
 def test_a_run_from_start_to_finish(mode, tmp_path_factory):
-    check_run(mode, tmp_path_factory.mktemp("c"), write_run)
+    check_run(mode, tmp_path_factory.mktemp("c"), write_streamable_run)
 
 
 @pytest.mark.parametrize("mode", modes_with(Feature.PREFERENCES, Feature.ADAPTERS))
@@ -92,7 +97,7 @@ def check_run(mode, folder, write):
         team.start()
         check_status_at_the_end(team)
         has_streamed = "streaming frozen layers" in team.guest.daemon.log.read_text()
-        assert has_streamed == bool(team.run.model.lora)
+        assert has_streamed == (write is write_streamable_run and bool(team.run.model.lora))
         check_export_and_eval(team)
         check_drafts(team)
         with team.fault(SLOW_STEPS):  # so that training leaves the cores to a restarting node
