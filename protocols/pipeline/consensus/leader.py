@@ -111,6 +111,8 @@ class Leader:
         self._assign_from_s = 0.0
         self._host_trained_s = -math.inf
         """When a host's trainer last held or requested work."""
+        self._has_result = False
+        """A microbatch has passed all stages under this leader."""
         self._changed_at_s = -math.inf
         self._holds_back = self._urgent = False
         """Whether a membership change is being batched, and whether a lost member shortens that wait."""
@@ -225,8 +227,7 @@ class Leader:
         """Extend the leases or the all-reduce for which a member reports progress."""
         if peer not in self._view or report.index != self._record.index:
             return
-        most_s = min(self.settings.work_s_max, self._stall.limit_s)
-        self.leases.extend(now_s, unpack_ids(report.working), most_s)
+        self._extend_leases(now_s, unpack_ids(report.working))
         if self.phase is Phase.REDUCING:
             byte_count = min(report.reduced_bytes, self.settings.reduce_bytes_max)
             self._reducers.advanced(now_s, peer, byte_count, since_s=self._reduce_since_s)
@@ -375,7 +376,17 @@ class Leader:
             return []
         if self.leases.held_by(trainer) >> bit & 1:
             self.evaluated.setdefault(message.microbatch, message.loss)
+            self._note_result(now_s)
         return self._review(now_s)
+
+    def _note_result(self, now_s: float) -> None:
+        """The first step is leased while its hosts still load, which is no trainer's delay."""
+        if not self._has_result and self._record.step == self.settings.first_step:
+            self._extend_leases(now_s, self.leases.held())
+        self._has_result = True
+
+    def _extend_leases(self, now_s: float, ids: int) -> None:
+        self.leases.extend(now_s, ids, min(self.settings.work_s_max, self._stall.limit_s))
 
     def _take_report(self, now_s: float, peer: PeerID, report: TallyReport) -> list[Effect]:
         member = self._view.find(peer)
@@ -404,6 +415,8 @@ class Leader:
                 return []
             return self._dispute(now_s, member, "retracted microbatches that it had reported")
         self._members.take_report(member, report)
+        if counted:
+            self._note_result(now_s)
         self._stall.counted(now_s, self._needed().bit_count())
         effects: list[Effect] = []
         if report.leaving and peer != self.me and self.must_stay(peer):

@@ -11,11 +11,12 @@ import murmura.protocols.pipeline.consensus.leader as module
 from murmura.protocols.core import Blame, Send
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.consensus.leader import Leader, LeaderMessage, Phase
-from murmura.protocols.pipeline.events import Effect
+from murmura.protocols.pipeline.events import Effect, LedgerSettings
 from murmura.protocols.pipeline.members import membership
 from murmura.protocols.pipeline.members.failure_detector import FailureDetector
 from murmura.protocols.pipeline.messages import (
     Accept,
+    Evaluated,
     JoinWanted,
     Lease,
     Message,
@@ -26,7 +27,14 @@ from murmura.protocols.pipeline.messages import (
     WorkWanted,
 )
 from murmura.protocols.pipeline.progress import RATE_MIN, ProgressReport
-from murmura.protocols.pipeline.view import LOSS_MAX, Ballot, MemberTally, Record, pack_ids
+from murmura.protocols.pipeline.view import (
+    LOSS_MAX,
+    Ballot,
+    MemberTally,
+    Record,
+    pack_ids,
+    unpack_ids,
+)
 from testkit.protocols.pipeline.swarm import SETTINGS, members, peer_ids
 
 ALL = pack_ids(0b1111)
@@ -36,12 +44,12 @@ HASH = bytes(32)
 class Driver:
     """A leader of one stage's members; the last of them is the leader itself."""
 
-    def __init__(self, count: int) -> None:
+    def __init__(self, count: int, settings: LedgerSettings = SETTINGS) -> None:
         self.ids = peer_ids(count)
         self.me = self.ids[-1]
         self.now_s = 0.0
         self.detector = FailureDetector(SETTINGS.silence_s)
-        self.lead = Leader(self.me, SETTINGS, self.detector)
+        self.lead = Leader(self.me, settings, self.detector)
         self.ballot = Ballot(0, self.me)
         self.effects: list[Effect] = []
         self.record = Record(index=0, step=0, lead=self.me, members=members([0] * count))
@@ -594,6 +602,28 @@ def test_a_reduction_lasts_while_it_makes_progress(rate: int, removed_s: int) ->
         driver.pass_time(1.0)
     assert slow not in record.view
     assert driver.now_s == removed_s
+
+
+@pytest.mark.parametrize("result", ["count", "evaluation"])
+def test_the_first_leases_do_not_expire_because_a_host_was_loading(result: str) -> None:
+    settings = replace(SETTINGS, evaluate_every=1, evaluation_microbatches=1, work_s_max=600.0)
+    driver = Driver(1, settings)
+    me = driver.me
+
+    def leased(holding: int) -> int:
+        driver.hear(me, WorkWanted(step=1, slots=5, holding=pack_ids(holding)))
+        return sum(unpack_ids(sent.ids) for sent in driver.sent() if isinstance(sent, Lease))
+
+    held = leased(0)
+    driver.now_s += SETTINGS.lease_s + 1
+    if result == "count":
+        driver.report(me, 0b0001)
+    else:
+        driver.hear(me, Evaluated(step=1, microbatch=0, loss=1.0))
+    assert not leased(held)
+    driver.now_s += SETTINGS.lease_s + 1
+    driver.report(me, 0b0011)
+    assert leased(held)
 
 
 def test_a_leader_notices_the_loss_of_its_majority_while_it_proposes() -> None:
