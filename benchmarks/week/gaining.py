@@ -12,15 +12,12 @@ import random
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
-from unittest import mock
 
 import trio
 
 from benchmarks.week.findings import Findings
 from benchmarks.week.plans import MODES, plan_of
 from murmura.node.modes import info_of
-from murmura.swarm.inputs.files import manifests
-from murmura.swarm.runtime.state.manifest import SMALL_CHUNK_BYTES
 from testkit.world.homes import HOME_UPLOAD_BYTES_S, connect_homes, home
 from testkit.world.kinds import KINDS, Kind, Run
 from testkit.world.world import World, play
@@ -75,8 +72,6 @@ def _alone_s(name: str) -> float:
 async def _saved_s(kind: Kind, newcomers: tuple[Newcomer, ...], world: World) -> float:
     """Return when the owner has the model, with the members that the run needs and these others."""
     connect_homes(world, scale=_SCALE)
-    # A larger model has more chunks, not larger ones, and every member fetches its header's chunk.
-    mock.patch.object(manifests, "CHUNK_BYTES", SMALL_CHUNK_BYTES).start()
     kind = replace(kind, layer_s=_SLOWER * kind.layer_s, speeds=(1.0,), has_far_members=False)
     if "collective.expected_peers" in kind.keys:
         kind = kind.with_keys({"collective.expected_peers": None})

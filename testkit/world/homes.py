@@ -5,10 +5,12 @@ from __future__ import annotations
 from typing import Final
 from unittest import mock
 
+from murmura.swarm.inputs.files import manifests
 from murmura.swarm.pipeline.transfer import lanes
 from murmura.swarm.runtime.averaging import all_reduce
 from murmura.swarm.runtime.calls.deadline import ProgressDeadline
 from murmura.swarm.runtime.calls.guard import MinimumRate
+from murmura.swarm.runtime.state.manifest import SMALL_CHUNK_BYTES
 from testkit.fakes.host import Access
 from testkit.world.world import World
 
@@ -35,5 +37,7 @@ def connect_homes(
         (MinimumRate, "seconds_for", lambda self, size: seconds_for(self, size * scale)),
         (all_reduce, "_SLOW_BYTES_PER_S", all_reduce._SLOW_BYTES_PER_S / scale),
         (lanes, "_SLOW_UPLOAD", lanes._SLOW_UPLOAD / scale),
+        # A larger model has more chunks, not larger ones, and every member fetches its header's chunk.
+        (manifests, "CHUNK_BYTES", SMALL_CHUNK_BYTES if scale > 1 else manifests.CHUNK_BYTES),
     ):
         mock.patch.object(owner, name, value).start()  # the simulation has its own process
