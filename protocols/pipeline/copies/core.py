@@ -198,7 +198,8 @@ class Copies:
                 self._stored(event.now_s, self._me, event.copies)
             case Downloaded(now_s, download, ok):
                 del self._downloads[download.peer]
-                self._stored(now_s, download.peer, (download.copy,) if ok else ())
+                if ok or not self.holdings.is_superseded(download.copy, download.peer):
+                    self._stored(now_s, download.peer, (download.copy,) if ok else ())
             case Damaged():
                 self._held.discard(event.copy)
                 self._captured = None
@@ -402,13 +403,7 @@ class Copies:
             return False
         view = self._situation.record.view
         hosts = (self.holdings.inventories.get(host.peer, Inventory()) for host in view.hosts)
-        stages = range(self._settings.stages)
-        kinds = self.holdings.current, self.holdings.best
-        final = [set(copies) for kind in kinds for stage in stages if (copies := kind(stage))]
-        is_spreading = any(
-            found.busy and not all(one.intersection(found.copies) for one in final)
-            for found in hosts
-        )
+        is_spreading = any(found.busy and not self.holdings.has_final(found) for found in hosts)
         return is_spreading and now_s < self._finished_s + _FINAL_S_MAX
 
     def _note_finishing(self, now_s: float) -> None:
@@ -419,7 +414,6 @@ class Copies:
         if any(found.busy for found in inventories) and now_s < self._finished_s + _FINAL_S_MAX:
             self._busy_s = now_s
             return
-        final = [set(self.holdings.current(stage)) for stage in range(self._settings.stages)]
-        has_spread = all(one.intersection(i.copies) for one in final for i in inventories)
+        has_spread = all(map(self.holdings.has_final, inventories))
         if has_spread or now_s >= max(self._finished_s, self._busy_s) + _FINAL_S:
             self.is_finishing = False

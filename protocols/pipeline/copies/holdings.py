@@ -141,6 +141,19 @@ class Holdings:
         """Return the newest copy of a stage of the best model, if there is one."""
         return sorted(c for c in self.holders if (c.stage, c.form) == (stage, "best"))[-1:]
 
+    def has_final(self, inventory: Inventory) -> bool:
+        """Return whether a member has every stage exactly at the run's step, and the best model."""
+        held = set(inventory.copies)
+        return all(
+            held.intersection(self.current(stage)) and held.issuperset(self.best(stage))
+            for stage in range(self.settings.stages)
+        )
+
+    def is_superseded(self, copy: Copy, holder: PeerID) -> bool:
+        """Return whether a member has deleted a copy in favor of a newer round."""
+        is_older = self.available is not None and copy.round < self.available
+        return is_older and holder not in self.holders.get(copy, ())
+
     def _may_be_synced(self, member: Member) -> bool:
         if member.peer in self.situation.silent:
             return False

@@ -327,7 +327,13 @@ class Copying:
         if isinstance(message, CertificateWanted):
             return self.uploads.certificate(reader, stored)
         try:
-            return await self.uploads.piece(reader, stored, message, paced=self.core.is_paced)
+            return await self.uploads.piece(
+                reader,
+                stored,
+                message,
+                paced=self.core.is_paced,
+                pacing_ended=lambda: self.until(lambda core: not core.is_paced),
+            )
         except OSError as error:
             self._feed(Damaged(trio.current_time(), message.copy))
             raise Refusal("not-here", "this node's copy is unreadable") from error

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -56,9 +56,19 @@ class Uploads:
         return CERTIFICATE.answer(stored.certificate)
 
     async def piece(
-        self, reader: PeerID, stored: StoredCopy, wanted: PieceWanted, *, paced: bool
+        self,
+        reader: PeerID,
+        stored: StoredCopy,
+        wanted: PieceWanted,
+        *,
+        paced: bool,
+        pacing_ended: Callable[[], Awaitable[None]],
     ) -> Answer:
-        """Raises Refusal, RemoteProtocolError, and OSError if the copy is damaged."""
+        """Raises Refusal, RemoteProtocolError, and OSError if the copy is damaged.
+
+        Args:
+          pacing_ended: Returns when no piece need wait for its turn any more.
+        """
         remaining = wanted.copy.byte_count - wanted.offset
         if remaining <= 0:
             raise RemoteProtocolError("asked for bytes beyond the end of a copy")
@@ -75,7 +85,8 @@ class Uploads:
             sent = sum(map(len, parts))
             if paced:
                 self.pacer.refund(reader, size - sent)
-            await trio.sleep_until(send_s)
+            with trio.move_on_at(send_s):
+                await pacing_ended()
         finally:
             self._waiting.remove(reader)
         self.pacer.sent(trio.current_time(), reader, sent, last=size == remaining)

@@ -135,6 +135,17 @@ def test_a_failed_download_is_repeated_from_another_holder():
     assert again == [Download(LEADER, copy_of(2))]
 
 
+@pytest.mark.parametrize("is_deleted", [True, False])
+def test_a_source_that_has_replaced_a_copy_is_asked_for_the_next_at_once(is_deleted):
+    older = tuple(copy_of(stage, replace(RECORD, step=RECORD.step - 1)) for stage in range(3))
+    newer = tuple(map(copy_of, range(3)))
+    core = member(copy_of(1))
+    (first,) = only(Download, core.handle(Received(0.0, LEADER, Inventory(copies=older))))
+    core.handle(Received(1.0, LEADER, Inventory(copies=newer if is_deleted else older + newer)))
+    again = only(Download, core.handle(Downloaded(1.0, first, ok=False)))
+    assert [download.copy.round for download in again] == [newer[0].round] * is_deleted
+
+
 @pytest.mark.parametrize(("seconds", "compact"), [(10.0, True), (math.inf, False)])
 def test_a_handover_is_exact_if_there_is_time_and_outlasts_a_full_disk(seconds, compact):
     core = member()
