@@ -163,9 +163,7 @@ class MoeMode:
         is_new_phase = self._run.amendment is not None and not self._run.continues
         if not (founds or is_new_phase) and self._peer is None:
             await self._sparing.wait_until_needed(resources.caller)
-        if self._sparing.only_collects:
-            options = dataclasses.replace(self._context.options, train=False)
-            self._context = dataclasses.replace(self._context, options=options)
+        role = self._sparing.role
         self._context.checkpoints.retain((FINAL_PART, *checkpoint_parts(self._run)))
         await self._store_inventory(None)
         self._resources = resources
@@ -173,11 +171,10 @@ class MoeMode:
         if not await self._can_build_experts(resources):
             task_status.started()
             await trio.sleep_forever()
-        if self._peer is None:  # after a restart, this node's own state would count as taken
-            self._capacity = await find_capacity(self._context, resources.compute, self._device)
-            self._capacity *= not self._sparing.only_collects
-        else:
+        if self._peer is not None:  # the capacity stays: this node's own state would count as taken
             self._peer.server.experts.clear()  # the previous trunk would keep them in memory
+        elif role.hosts:
+            self._capacity = await find_capacity(self._context, resources.compute, self._device)
         parts = 1 + self._experts
         self._initial = initial_state(self._context, resources, lambda: self._capacities, parts)
         peer = self._peer = self._new_peer(resources)
@@ -194,6 +191,7 @@ class MoeMode:
         outcome = Outcome(
             LiveExperts(self._context, resources, peer, placing),
             self._trunk,
+            trains=role.trains,
             listed=lambda: self._capacities,
             is_hosted=lambda: not self._unhosted,
         )
@@ -203,7 +201,7 @@ class MoeMode:
         async with trio.open_nursery() as nursery:
             try:
                 nursery.start_soon(self._presence.run)
-                if not self._sparing.only_collects:  # the members would send it their backups
+                if role.is_listed:
                     self._presence.announce(bytes(msgpack.packb({"room": self._capacity})))
                 await nursery.start(placing.run)
                 await nursery.start(peer.run)
@@ -212,7 +210,7 @@ class MoeMode:
                 task_status.started()
                 self._context.lifecycle.has_state(self.name, "hosting experts")
                 nursery.start_soon(self._look_until_begun, peer)
-                if self._context.options.train:
+                if role.trains:
                     await self._train(resources, trainer, founds=founds)
                 await trio.sleep_forever()
             finally:
@@ -231,7 +229,7 @@ class MoeMode:
     async def _wait_for_a_member(self) -> None:
         """A node without checkpoints would otherwise create the experts of a begun run again."""
         context = self._context
-        if not context.has_begun() or self._peer is not None or await context.checkpoints.scan():
+        if not context.has_begun() or self._peer is not None or await self._sparing.has_state():
             return
         key = run_key(self._run.run_id, MODE)
         while all(record.peer == context.me for record in await context.directory.look_up(key)):
@@ -498,7 +496,7 @@ class MoeMode:
     def _pace(self) -> Pace:
         trunk = self._trunk.progress()
         step = trunk.step or 0
-        is_training = self._context.options.train and not trunk.problems
+        is_training = self._sparing.role.trains and not trunk.problems
         is_starting = not (step or self._nodes_missing > 0)
         is_hosted = is_starting or not self._unhosted
         return Pace(
@@ -528,15 +526,14 @@ class MoeMode:
         progress = dataclasses.replace(
             trunk,
             in_run=self._peer is not None,
+            step=self._sparing.step if trunk.step is None else trunk.step,
             role=f"{hosted} experts" + (", trains" if trains else ""),
             peers=len(self._capacities) + 1,
             waiting_for=trunk.waiting_for or self._waiting_for(),
             resting=not trains
-            and (
-                not self._context.options.train or self._returning_s > 0 or self._nodes_missing > 0
-            ),
+            and (not self._sparing.role.trains or self._returning_s > 0 or self._nodes_missing > 0),
             warnings=(*trunk.warnings, *of_experts),
-            only_follows=self._sparing.only_collects,
+            only_follows=not self._sparing.role.is_listed,
         )
         if self._outcome is None:
             return progress
@@ -578,7 +575,7 @@ class MoeMode:
             if self._trainer is not None and self._trainer.waiting_for:
                 return self._trainer.waiting_for
             return "another trainer's trunk" if gossip.core.starting else gossip.waiting_for
-        if not self._context.options.train or self._peer is None:
+        if not self._sparing.role.trains or self._peer is None:
             return self._missing_experts() if self._awaited else None
         if self._initial is not None and self._initial.problem:
             return f"the run's initial checkpoint: {self._initial.problem}"
@@ -668,7 +665,7 @@ class MoeMode:
     def _parameter_counts(self, experts_in_memory: int) -> MoeSection:
         trunk = trunk_parameters(self._model, self._spec)
         expert = expert_parameters(self._model, self._spec)
-        own_trunk = trunk if self._context.options.train else 0
+        own_trunk = trunk if self._sparing.role.trains else 0
         return {
             "parameters": trunk + self._experts * expert,
             "parameters_in_memory": own_trunk + experts_in_memory * expert,

@@ -14,6 +14,7 @@ from typing import Annotated, Final
 
 import trio
 
+from murmura.moe.planning.final_record import FINAL_PART
 from murmura.moe.planning.info import MODE
 from murmura.moe.planning.timing import joiner_saves
 from murmura.protocols.formats import plain
@@ -49,6 +50,16 @@ class Pace:
     """This member's; 0 until it is measured."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Role:
+    trains: bool
+    hosts: bool
+    is_listed: bool = True
+    """Members send their backups to the nodes that the DHT lists."""
+
+
+_COLLECTOR: Final = Role(trains=False, hosts=False, is_listed=False)
+"""A node that has been a spare until the end downloads nothing but the final model."""
 PACE: Final = Rpc("pace", plain(Pace), plain(Pace), timeout_s=8.0)
 
 
@@ -63,8 +74,10 @@ class Sparing:
         self._tested_s = -math.inf
         self.reported: Pace | None = None
         """The members' pace, while this node is a spare."""
-        self.only_collects = False
-        """It has been a spare until the end, and downloads nothing but the final model."""
+        self.step: int | None = None
+        """The run's last step that this node has learned of without training."""
+        self.role = Role(trains=context.options.train, hosts=context.options.host)
+        """Final once `wait_until_needed` has returned."""
 
     def wire(self) -> dict[str, Endpoint]:
         return PACE.serve(self._answer) | link_test_wire()
@@ -73,10 +86,18 @@ class Sparing:
     async def _answer(self, incoming: Incoming, request: Pace) -> Pace:
         return self._own()
 
+    async def has_state(self) -> bool:
+        """Return whether the disk has more than the result from before the run was extended."""
+        manifests = [checkpoint.manifest for checkpoint in await self._context.checkpoints.scan()]
+        steps = self._context.run.training.steps
+        if any(each.part != FINAL_PART or each.version >= steps for each in manifests):
+            return True
+        self.step = max((each.version for each in manifests), default=self.step)
+        return False
+
     async def wait_until_needed(self, caller: Caller) -> None:
         """Return at once if this node has taken part before, or is only to host experts."""
-        context = self._context
-        if not (self._spec.spares and context.options.train) or await context.checkpoints.scan():
+        if not (self._spec.spares and self.role.trains) or await self.has_state():
             return
         until_s = trio.current_time() + _FOUNDER_S
         try:
@@ -101,7 +122,8 @@ class Sparing:
         try:
             pace = await PACE.ask(caller, member, Pace())
             if pace.is_finished or not pace.is_complete:
-                self.only_collects = bool(self.reported) and pace.is_complete
+                if self.reported and pace.is_complete:
+                    self.role = _COLLECTOR
                 return 0.0
             if not pace.samples_per_second:
                 return _WAIT_S
@@ -116,6 +138,7 @@ class Sparing:
         if self.reported is None:
             log.info("this node is a spare: with its experts, the run would not end sooner")
         self.reported = pace
+        self.step = min(pace.step, context.run.training.steps - 1)
         return _ASK_S
 
     async def _test_link(self, caller: Caller, member: PeerID) -> None:

@@ -22,8 +22,6 @@ _COPIES: Final = 6
 
 async def find_capacity(context: RunContext, compute: ComputeThread, device: str) -> int:
     run = context.run
-    if not context.options.host:
-        return 0
     if stated := run.settings(MoeSpec).experts_per_node:
         return stated
     if run.model.has_tokenizer:  # every expert is needed, so speed sets no limit

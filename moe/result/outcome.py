@@ -60,6 +60,7 @@ class Outcome:
         experts: LiveExperts,
         trunk: TrunkTraining,
         *,
+        trains: bool,
         listed: Callable[[], Collection[PeerID]],
         is_hosted: Callable[[], bool],
     ) -> None:
@@ -68,6 +69,7 @@ class Outcome:
         self._core = experts.placing.core
         self._core.safeguard.failover_s = context.run.deadlines.failover_s or math.inf
         self._trunk = trunk
+        self._trains = trains
         self._is_hosted = is_hosted
         self._revision = revision_of(context.run)
         self._steps = context.run.training.steps
@@ -132,7 +134,7 @@ class Outcome:
         ]
         self.awaited = self.missing.describe(overdue) if overdue else ""
         # A trainer first evaluates the model, unless it cannot or has done so before a restart.
-        is_excused = ending.is_restored or bool(overdue) or not self._context.options.train
+        is_excused = ending.is_restored or bool(overdue) or not self._trains
         self._has_finished = ending.is_settled and (
             self._has_finished or is_excused or bool(self._trunk.progress().finished)
         )
@@ -174,7 +176,7 @@ class Outcome:
         """Complete the trunk's progress. `is_full`: the members lack room for some experts."""
         ending = self.ending
         progress = replace(progress, warnings=(*progress.warnings, *self._warnings()))
-        if progress.step is None and self._context.options.train:  # it waits for experts
+        if progress.step is None and self._trains:  # it waits for experts
             progress = replace(progress, step=min(self._stored_step, self._steps) or None)
         if self._has_finished and ending.is_settled:
             progress = self._finished(progress)
@@ -281,7 +283,7 @@ class Outcome:
     def _report(self) -> ResultReport:
         return ResultReport(
             revision=self._revision,
-            step=(self._trunk.step or 0) if self._context.options.train else None,
+            step=(self._trunk.step or 0) if self._trains else None,
             is_done=self._trunk.finished,
             final=self.ending.name,
             stored=len(self.ending.parts.stored) if self.ending.name else 0,

@@ -82,6 +82,35 @@ def test_a_friend_who_would_not_help_is_a_spare_and_still_gets_the_model(kind, a
     play(scenario)
 
 
+def test_a_moe_spare_that_has_collected_the_result_follows_an_extension():
+    async def scenario(world):
+        connect_homes(world, scale=4 * SCALE)
+        run = Run(world, MIXTURE.with_keys({"training.tokens": None, "training.steps": 12}))
+        owner, friend = map(world.node, "ab")
+        await run.found(owner)
+        await run.join(friend, owner, "--model a-files/first-base")
+        await world.until(lambda: owner.progress.finished and friend.progress.finished, 3000)
+        assert any("this node is a spare" in line for line in friend.log)
+        await owner.output("amend --steps 24")
+        steps, roles = set(), set()
+
+        def has_finished():
+            if friend.progress.steps == 24:
+                steps.add(friend.step)
+                roles.add(friend.progress.role)
+            return all(node.progress.finished and node.step == 24 for node in (owner, friend))
+
+        await world.until(has_finished)
+        assert min(steps) >= 12
+        assert roles <= {"standby", "0 experts"}
+        for node in (owner, friend):
+            await node.output(f"export {node.name}-result")
+        assert model_hash(Path("a-result")) == model_hash(Path("b-result"))
+        assert not world.errors
+
+    play(scenario)
+
+
 def test_join_forecasts_the_rest_of_the_amended_run():
     async def scenario(world):
         run = Run(world, TUNING)
