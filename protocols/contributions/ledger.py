@@ -43,6 +43,8 @@ class Terms:
     """The number of the amendment in force, and the step at which the run last started or restarted."""
     origin: int | None = None
     """The amendment that restarted it, if not `phase`. Under later ones, members keep their own step."""
+    stages: int = 0
+    """In a pipeline, each stage's hosts share an equal part of a step's credit."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -171,7 +173,7 @@ class Ledger:
         self._own_step = min(self._own_step, parted_at)
         for peer, entry in list(self._entries.items()):
             if self._step_in_phase(entry) > parted_at:
-                kept = self._totals[peer].at(parted_at)
+                kept = self._total_at(peer, parted_at)
                 self._totals[peer].reset(kept)
                 self._update(peer, samples=kept.samples, step=kept.step)
             self._update(peer, unconfirmed=0.0)
@@ -182,6 +184,14 @@ class Ledger:
         self._recent.clear()
         self.switches += 1
         self.on_switch()
+
+    def _total_at(self, peer: PeerID, step: int) -> Point:
+        """A rollback may reach back before this node joined, and its other witnesses may be gone."""
+        terms = self.terms
+        totals = self._totals[peer]
+        return (
+            totals.at_least(step, terms.batch / terms.stages) if terms.stages else totals.at(step)
+        )
 
     def rename(self, names: Mapping[PeerID, str]) -> None:
         """Take the names that members have given themselves."""

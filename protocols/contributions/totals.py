@@ -37,6 +37,12 @@ class Totals:
         last = max((known for known in self._totals if known <= step), default=None)
         return Point() if last is None else Point(last, self._totals[last])
 
+    def at_least(self, step: int, per_step_max: float) -> Point:
+        """Like `at`, but also bound the total by the later points. A late joiner has only those."""
+        later = (n - (at - step) * per_step_max for at, n in self._totals.items() if at > step)
+        samples = max(later, default=0.0)
+        return Point(step, samples) if samples > self.at(step).samples else self.at(step)
+
     def add(self, step: int, samples: float) -> None:
         """Add work that was complete at `step`."""
         self._totals[step] = self.at(step).samples

@@ -214,6 +214,21 @@ def test_training_alone_is_listed_only_on_the_surviving_lineage():
     assert table(ledgers[B]) == table(ledgers[A]) == {A: (60, 90 * 12), B: (60, 0)}
 
 
+@pytest.mark.parametrize("parted_at", [4, 10, 11])
+def test_a_spare_keeps_the_hosts_credit_after_a_rollback_to_before_it_joined(parted_at):
+    ledgers = {peer: ledger_of(peer, stages=2) for peer in (A, B, C)}
+    play(ledgers, range(1, 10), {A: 6, B: 6})
+    play(ledgers, [10], {A: 6, B: 6, C: 0})
+    ledgers[C].merge_untrusted({peer: report(ledgers[peer]) for peer in (A, B)})
+    play(ledgers, [11, 12], {A: 6, B: 6, C: 0})
+    for peer in (A, C):  # B is gone
+        ledgers[peer].switch_lineage(parted_at=parted_at, step=parted_at)
+    play(ledgers, range(parted_at + 1, 15), {A: 6, C: 6})
+    ledgers[C].merge_untrusted({A: report(ledgers[A])})
+    assert table(ledgers[C]) == table(ledgers[A])
+    assert table(ledgers[C])[A] == (14 * 6, 0)
+
+
 def test_a_switch_keeps_the_work_from_before_a_rewind():
     ledgers = {A: ledger_of(A), B: ledger_of(B)}
     play(ledgers, range(1, 21), {A: 6, B: 6})

@@ -56,6 +56,7 @@ def terms_of(participation: Participation) -> Terms:
         phase=run.amendment.number if run.amendment and shares_steps else 0,
         first_step=run.origin.step if shares_steps else run.first_step,
         origin=run.origin.number if shares_steps else 0,
+        stages=info_of(run.mode).stages(run),
     )
 
 
