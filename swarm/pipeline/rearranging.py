@@ -21,7 +21,7 @@ from murmura.protocols.status.pipeline import RecutAdvice
 from murmura.swarm.inputs.models.cut import Cut
 from murmura.swarm.mode import RunContext
 from murmura.swarm.pipeline.peer import PipelinePeer
-from murmura.swarm.pipeline.planning.arranging import recuts_itself
+from murmura.swarm.pipeline.planning.arranging import IDLE_SHARE, SETTLE_S, recuts_itself
 from murmura.swarm.pipeline.planning.outlook import Outlook, is_prepared, outlook_of, planned_span
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller
 from murmura.swarm.runtime.calls.link_test import link_test_wire, time_upload
@@ -33,10 +33,7 @@ _RETRY_S: Final = 60.0
 _MEASURE_AGAIN_S: Final = 3600.0
 _LINK_TESTS: Final = 4
 """The best one counts, because activations can delay any single test to a third of the link's rate."""
-_IDLE_SHARE: Final = 0.5
 _PACED_STEPS: Final = 2
-_SETTLE_S: Final = 60.0
-"""Peers tend to join together, and should cause one recut."""
 
 
 class Rearranging:
@@ -124,7 +121,7 @@ class Rearranging:
         recut = outlook.recut if recuts_itself(self._run) else None
         if recut != before:
             self._recut_since_s = trio.current_time()
-        is_settled = trio.current_time() >= self._recut_since_s + _SETTLE_S
+        is_settled = trio.current_time() >= self._recut_since_s + SETTLE_S
         is_ready = recut is not None and is_settled and is_prepared(recut, record, reports)
         self.prepared_recut = recut if is_ready else None
         if ledger.lead is not None:
@@ -142,7 +139,7 @@ class Rearranging:
         """
         if own.timing is None or own.stage is None or not self._upload_bytes_s:
             return
-        share = max(LINK_SHARE, _IDLE_SHARE * (1 - own.timing.link_share))
+        share = max(LINK_SHARE, IDLE_SHARE * (1 - own.timing.link_share))
         seconds = _PACED_STEPS * max(step_s, _LOOK_S * len(record.members))
         is_needed = record.step < self._run.training.steps and not self._peer.ledger.held
         prepares_recut = self._outlook.recut is not None and recuts_itself(self._run)

@@ -13,15 +13,20 @@ from typing import Final, TypeAlias
 from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
-from murmura.protocols.roles import Arrangement, best_arrangement, saved_share
+from murmura.protocols.roles import Arrangement, best_arrangement, saved_share, seconds_with_joiner
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted
+from murmura.swarm.inputs.models.footprint import frozen_bytes
 from murmura.swarm.pipeline.planning.machines import Machine, further_machine, present_cut
 from murmura.swarm.pipeline.planning.recut import recuts
 from murmura.swarm.pipeline.planning.timing import Hosts, gradient_bytes, stage_costs, step_time_of
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
 from murmura.swarm.runtime.planning.estimates import StepTime
 
+IDLE_SHARE: Final = 0.5
+"""Downloads of files get this share of a host's idle link."""
+SETTLE_S: Final = 60.0
+"""Peers tend to join together, and should cause one recut."""
 _SAVED_MIN: Final = 0.1
 """A recut or the replacement of a host must save this share of the time."""
 _RESTART_S: Final = 60.0
@@ -43,6 +48,18 @@ def recut_pause_s(run: RunSpec, hosts: int, upload_bytes_s: float) -> float:
     """The owner's node gathers the trained state, and sends all of it to each other host."""
     vector = sum(gradient_bytes(run, stage) for stage in range(pipeline_of(run).stages))
     return _RESTART_S + hosts * _RECUT_VECTORS * vector / upload_bytes_s
+
+
+def joiner_ready_s(run: RunSpec, upload_bytes_s: float) -> float:
+    """Return the time in which a new machine starts, is measured and gets a stage's base weights."""
+    stages = range(pipeline_of(run).stages)
+    weights = 0.0
+    if (model := run.model.transformer) is not None and model.directory is not None:
+        weights = statistics.fmean(
+            frozen_bytes(model, stage_cut(run, stage)) or gradient_bytes(run, stage)
+            for stage in stages
+        )
+    return _RESTART_S + SETTLE_S * recuts_itself(run) + weights / (IDLE_SHARE * upload_bytes_s)
 
 
 class Arranger:
@@ -110,11 +127,15 @@ class Arranger:
 
     def another_machine_saves(self, *, may_recut: bool) -> float:
         """Return the share of the remaining time that one more typical machine would save."""
-        if not self._hosts_wanted:
-            return saved_share(self.option(self.present).seconds, self._with_replica().seconds)
-        before = self.best(may_recut=may_recut)
-        after = self._with_further_machine().best(may_recut=may_recut)
-        return saved_share(before.seconds + before.pause_s, after.seconds + after.pause_s)
+        if self._hosts_wanted:
+            before = self.best(may_recut=may_recut)
+            after = self._with_further_machine().best(may_recut=may_recut)
+        else:
+            before, after = self.option(self.present), self._with_replica()
+        present_s = before.seconds + before.pause_s
+        ready_s = joiner_ready_s(self._run, further_machine(self._all).upload_bytes_s)
+        grown_s = seconds_with_joiner(present_s, after.seconds, ready_s)
+        return saved_share(present_s, grown_s + after.pause_s)
 
     # --- the forecast of one arrangement ---
 

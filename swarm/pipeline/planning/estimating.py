@@ -8,7 +8,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.performance import Capacity
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.swarm.pipeline.planning.arranging import Arranger, recuts_itself
+from murmura.swarm.pipeline.planning.arranging import Arranger, joiner_ready_s, recuts_itself
 from murmura.swarm.pipeline.planning.machines import Machine, further_machine
 from murmura.swarm.pipeline.planning.timing import load, load_of, stage_costs, step_time
 from murmura.swarm.pipeline.transfer.shapes import stage_cut
@@ -27,7 +27,12 @@ def estimate(run: RunSpec, nodes: int, speed: MemberSpeed) -> Estimate:
     best = arranger.best(may_recut=bool(spares) and recuts_itself(run))
     step_load = load_of(arranger.run_with(best.layout), [len(peers) for peers in best.layout.hosts])
     found = Estimate.of_steps(run, best.trainers, speed, step_load, arranger.step(best.layout))
-    return replace(found, seconds=found.seconds + best.pause_s, active_nodes=best.trainers)
+    return replace(
+        found,
+        seconds=found.seconds + best.pause_s,
+        active_nodes=best.trainers,
+        join_seconds=joiner_ready_s(run, speed.upload_bytes_s),
+    )
 
 
 def _hosts(run: RunSpec, speed: MemberSpeed) -> list[Machine]:

@@ -7,7 +7,7 @@ import pytest
 from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.pipeline.performance import Capacity, Offer, Performance, Timing
 from murmura.protocols.pipeline.view import SPARE, Record
-from murmura.swarm.pipeline.planning.arranging import Arranger
+from murmura.swarm.pipeline.planning.arranging import Arranger, joiner_ready_s
 from murmura.swarm.pipeline.planning.estimating import estimate
 from murmura.swarm.pipeline.planning.machines import Machine, machines_of
 from murmura.swarm.pipeline.planning.outlook import is_prepared, outlook_of
@@ -104,6 +104,16 @@ def test_another_machine_helps_only_if_it_may_get_a_stage():
     arranger = Arranger(RUN, machines(), 10_000)
     assert arranger.another_machine_saves(may_recut=False) == 0
     assert arranger.another_machine_saves(may_recut=True) > 0.15
+
+
+def test_another_machine_does_not_help_if_the_run_ends_before_it_is_ready():
+    group = [replace(machine, speed=1000.0) for machine in machines(link=LAN)]
+    group[1] = replace(group[1], speed=200.0)
+    steps = int(joiner_ready_s(RUN, LAN) / Arranger(RUN, group, 1).step(PRESENT).seconds)
+    saves = [
+        Arranger(RUN, group, n * steps).another_machine_saves(may_recut=False) for n in (1, 2, 99)
+    ]
+    assert 0 == saves[0] < saves[1] < 0.6 * saves[2]
 
 
 @pytest.mark.parametrize(("link", "active"), [(HOME, 3), (LAN, 9)])
