@@ -14,7 +14,7 @@ import pytest
 import trio
 
 from murmura.node import exit_codes
-from murmura.node.commands.cli.commands import status
+from murmura.node.commands.cli.commands import pause, status
 from murmura.node.commands.cli.entry import COMMANDS, run
 from murmura.node.errors import ControlError
 from murmura.node.machine.control.server import ControlServer, Params, listen
@@ -48,6 +48,7 @@ class FixedDaemon:
         }
         self.draining: list[dict[str, Any]] = []
         """What `status` answers once `drain` was asked for; after the last one the daemon is gone."""
+        self.exits_after = {"drain"}
         self.lost: dict[str, str] = {}
         self.asked: list[tuple[str, dict[str, Any]]] = []
         self._ready = threading.Event()
@@ -88,7 +89,7 @@ class FixedDaemon:
             self.asked.append((name, dict(params)))
             if name not in self.answers:
                 raise ControlError("not-now", "this node has no model yet", "wait until it serves")
-            if name == "status" and self.asked[0][0] == "drain":
+            if name == "status" and self.asked[0][0] in self.exits_after:
                 if self.draining:
                     return self.draining.pop(0)
                 self._left.set()
@@ -198,6 +199,19 @@ def test_pause_and_resume_report_a_delayed_restart(
     assert "the disk is full" in capsys.readouterr().err
     assert ask(daemon, "resume") == exit_codes.OK
     assert capsys.readouterr().out == "not resumed yet: the disk is full\n"
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_pause_waits_for_a_node_that_restarts_but_not_for_one_that_has_exited(
+    daemon: FixedDaemon, capsys, monkeypatch, restarts: bool
+) -> None:
+    looks = iter([True] * 3 * restarts)
+    monkeypatch.setattr(pause, "_GONE_S", 0.0)
+    monkeypatch.setattr(pause, "is_restarting", lambda *_: next(looks, False))
+    daemon.exits_after.add("pause")
+    assert ask(daemon, "pause") == exit_codes.NOT_RUNNING
+    assert "the node has exited" in capsys.readouterr().err
+    assert not list(looks)
 
 
 def draining(**pipeline: Any) -> dict[str, Any]:

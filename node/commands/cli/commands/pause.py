@@ -15,6 +15,7 @@ from murmura.node.commands.cli.commands.drain import waits_for
 from murmura.node.commands.cli.options import json_option, node_options, print_json
 from murmura.node.errors import ControlError, NodeError, NotRunningError
 from murmura.node.machine.host.hints import complete_hints
+from murmura.node.machine.host.restart_mark import is_restarting
 from murmura.protocols.shown import shown
 from murmura.protocols.status.node import NodeStatus
 
@@ -24,6 +25,8 @@ _NUMBER: Final = re.compile(r"\d+")
 _POLL_S: Final = 0.2
 WAIT_S: Final = 120.0
 """The node takes at most a minute, or its `drain_s`, to hand over, and then restarts."""
+_GONE_S: Final = 10.0
+"""A node with a full disk cannot mark its restart."""
 
 
 def seconds_of(text: str) -> float:
@@ -81,15 +84,20 @@ def _end(until: str | None) -> str:
 
 def _wait_until_paused(node: ChosenNode) -> None:
     """Poll until the node reports being paused. It is briefly unreachable while it restarts."""
-    began_s = time.monotonic()
+    began_s = seen_s = time.monotonic()
     said = {""}
     while time.monotonic() - began_s < WAIT_S:
         try:
             with node.connect() as client:
                 status = client.status()
-        except (ControlError, NotRunningError):
+        except (ControlError, NotRunningError) as error:
+            if isinstance(error, ControlError) or is_restarting(node.paths(), WAIT_S):
+                seen_s = time.monotonic()
+            elif time.monotonic() >= seen_s + _GONE_S:
+                raise NotRunningError("the node has exited", "its log has the reason") from error
             time.sleep(_POLL_S)
             continue
+        seen_s = time.monotonic()
         if status["life"]["state"] == "paused":
             return
         if delay := status["life"].get("delay"):
