@@ -234,7 +234,7 @@ class OrderlyCostsNothing(RestartChecker):
 
 
 class GoesOn(Progress):
-    promise = "goes on"
+    promise = "liveness"
 
 
 ALL = (

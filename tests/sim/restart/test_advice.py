@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.sim, pytest.mark.slow]
 @pytest.mark.parametrize("seed", [10526, 10790, 12907, 40339])
 def test_every_waiting_node_names_the_command_and_it_resumes_the_run(seed):
     worlds = []
-    with pytest.raises(ViolationError, match="goes on"):
+    with pytest.raises(ViolationError, match="liveness"):
         run_seed(SUBJECT, seed, on_world=worlds.append)
     [world] = worlds
     waiting = [peer for peer in world.peers.values() if peer.up and peer.waits]
