@@ -85,7 +85,7 @@ class Forcing:
 def _addressee(members: Sequence[Node]) -> Node | None:
     """The advice of a node that awaits admission is meant for a member that has finished."""
     asking = list(filter(asks_for_force, members))
-    if admitted := [node for node in asking if node.progress.waiting_for != ADMISSION]:
+    if admitted := [node for node in asking if ADMISSION not in (node.progress.waiting_for or "")]:
         return admitted[0]
     if asking and not any(node.progress.in_run for node in members):
         return next((node for node in members if node.progress.finished), None)

@@ -111,6 +111,10 @@ _TERM_SILENCES: Final = 60.0
 """A forced term that has not begun after this many `deadlines.floor_s` lacks more than a quorum."""
 _RECOVERY_S_MAX: Final = 900.0
 _FORCE: Final = "if they are gone for good, use `murmura resume --force`"
+_TAKE_OVER: Final = (
+    "if they are gone for good, restart this node with `murmura run --new-epoch` to resume from"
+    " its copies"
+)
 _COMPLETE: Final = "nothing: the run is complete; `murmura export PATH` writes the model"
 
 
@@ -576,7 +580,7 @@ class PipelineMode:
                 because += " (the nodes of this machine's other devices return by themselves)"
             return f"{because}; {_FORCE}" if is_short and not self._forcing.awaits_term else because
         if ledger.record is None and self._context.has_begun():
-            return ADMISSION
+            return f"{ADMISSION}; {_TAKE_OVER}" if self._resuming.has_all_stages else ADMISSION
         why = ledger.waiting_because or (ledger.lead.waiting_for() if ledger.lead else None)
         why = self._awaited_weights or why
         if ledger.member is not None and (

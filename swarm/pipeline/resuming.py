@@ -34,6 +34,8 @@ class Resuming:
     def __init__(self, context: RunContext, steps: dict[int, Record], audits: AuditStore) -> None:
         self.stage: int | None = None
         """The stage that this node offers from its copies, in a run that has them. `find` sets it."""
+        self.has_all_stages = False
+        """Whether its copies form a model, as of the last `find`."""
         self._context = context
         self._spec = pipeline_of(context.run)
         self._steps = steps
@@ -70,6 +72,8 @@ class Resuming:
         context = self._context
         journal = context.folder / JOURNAL
         copies = await self._copies()
+        parts = list(map(part_name, range(self._spec.stages)))
+        self.has_all_stages = bool(whole_models(copies, parts))
         candidates = await context.checkpoints.scan(self._spec.steps)
         if self._spec.copies:
             self.stage = await trio.to_thread.run_sync(last_stage, journal, context.me)
@@ -101,7 +105,6 @@ class Resuming:
             found = dataclasses.replace(found, disk=found.disk.until(sound))
             copies = [copy for copy in copies if copy.manifest.version <= sound]
             goes_back = goes_back or sound == context.run.first_step
-        parts = list(map(part_name, range(self._spec.stages)))
         models = whole_models(copies, parts, self._audits.evidence(found.disk.newest).standing)
         step = models[0].step if models else None
         disk = found.disk.with_copies(step, self.stage, context.run.first_step, goes_back=goes_back)

@@ -171,6 +171,51 @@ def test_a_spare_audits_the_stages_that_no_host_can():
     play(scenario)
 
 
+def test_a_late_member_does_not_take_the_loss_at_a_recut_for_the_initial_one():
+    async def scenario(world):
+        kind = TWO_STAGES.with_keys({"training.evaluate_every": 1})
+        owner, _, late = await with_spare(world, kind)
+        initial = section(owner)["initial_held_out_loss"]
+        await owner.output("amend --recut --stages 3")
+        await world.until(lambda: stages(late) == 3)
+        await trains_on(world, late)
+        assert section(owner)["initial_held_out_loss"] == initial is not None
+        assert section(late)["initial_held_out_loss"] in (None, initial)
+
+    play(scenario)
+
+
+def test_the_validation_loss_stays_in_the_status_after_an_amendment():
+    async def scenario(world):
+        kind = TWO_STAGES.with_keys({"training.evaluate_every": 100})
+        owner, _ = await Run(world, kind).start(a="", b="")
+        await world.until(lambda: owner.step >= 2)
+        loss = section(owner)["held_out_loss"]
+        await owner.output("amend --steps 600")
+        await world.until(lambda: owner.progress.steps == 600 and owner.step)
+        assert section(owner)["held_out_loss"] == loss is not None
+
+    play(scenario)
+
+
+def test_a_spare_that_restarts_alone_names_the_command_that_continues_the_run():
+    async def scenario(world):
+        *_, spare = nodes = await with_spare(world, TWO_STAGES, "--model a-files/first-base")
+        await world.until(lambda: copied_step(spare))
+        for node in nodes:
+            await node.kill()
+        spare.start()
+        await trio.sleep(60)
+        assert "`murmura run --new-epoch`" in spare.progress.waiting_for
+        await spare.stop()
+        spare.start(f"{spare.line} --new-epoch")
+        await Run(world, TWO_STAGES).join(world.node("d"), spare, "--model a-files/first-base")
+        await world.until(lambda: spare.step)
+        await trains_on(world, spare)
+
+    play(scenario)
+
+
 def test_a_node_that_chooses_its_stage_stays_a_replica():
     async def scenario(world):
         owner, _, replica = await Run(world, TWO_STAGES).start(a="", b="--stage 1", c="--stage 1")

@@ -41,7 +41,8 @@ async def watch_health(participation: Participation) -> None:
     holder_looks = 0
     while True:
         progress = participation.progress()
-        holder_looks = holder_looks + 1 if progress.waiting_for in (MODEL_HOLDER, ADMISSION) else 0
+        lacks_holder = (progress.waiting_for or "").startswith((MODEL_HOLDER, ADMISSION))
+        holder_looks = holder_looks + 1 if lacks_holder else 0
         if holder_looks == _HOLDER_LOOKS:
             log.warning("waiting for %s", progress.waiting_for)
         participation.curves.take(trio.current_time() - machine.started_s, progress)

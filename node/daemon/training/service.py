@@ -419,6 +419,8 @@ class TrainingService:
         """Return the mode's status section: the common fields, then its own."""
         live = self.progress()
         progress = live.status()
+        if live.held_out_loss is None and live.step is not None:  # as after an amendment
+            progress["held_out_loss"] = self._participation.timeline.validation_at(live.step)
         if self._gpu is not None and self._gpu.warning:  # about the machine, so not for exports
             progress["warnings"].append(self._gpu.warning)
         common: TrainingSection = {
@@ -435,9 +437,11 @@ class TrainingService:
     def _validation_status(self) -> ValidationStatus:
         participation = self._participation
         history = participation.checkpoints.best.history
-        initial = history.initial_loss(participation.run.first_step)
+        # An amendment may move the first step, and a node that joined later knows only that one.
+        first_step = (participation.membership.original or participation.run).first_step
+        initial = history.initial_loss(first_step)
         recorded = participation.timeline.validation
-        if participation.run.amendment and recorded and recorded[0].step == 0:
+        if participation.run.amendment and recorded and recorded[0].step == first_step:
             initial = recorded[0].loss
         return {
             "initial_held_out_loss": initial,

@@ -40,6 +40,10 @@ class Timeline:
     def records(self) -> list[Record]:
         return sorted((*self.train, *self.validation, *self.amendments), key=lambda r: r.step)
 
+    def validation_at(self, step: int) -> float | None:
+        """Return the newest validation loss at or before a step."""
+        return next((r.loss for r in reversed(self.validation) if r.step <= step), None)
+
     def add(self, record: Record) -> None:
         """A record replaces those of its kind at the same step or later."""
         if record.kind == "rewind":
