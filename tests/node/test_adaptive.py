@@ -174,7 +174,7 @@ def test_a_peer_on_standby_explains_it_follows_the_run_and_gets_the_model(tmp_pa
         (idle,) = (s.progress() for s in services if s.status()["standby_until_step"])
         assert (idle.resting, idle.problems, idle.samples_per_second) == (True, (), None)
         assert idle.step >= STEPS - 9
-        assert "the final model (on standby" in progress_line(progress_view(idle, None))
+        assert "the final model (a spare" in progress_line(progress_view(idle, None))
         await finish(world, *services)
 
     play(tmp_path, script)

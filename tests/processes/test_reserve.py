@@ -54,7 +54,7 @@ def test_a_peer_from_the_reserve_replaces_a_killed_member(tmp_path_factory):
         for node in reserve:
             status = collective(node, lambda status: "a seat" in str(status["waiting_for"]))
             assert (status["role"], status["steps_trained"]) == ("standby", 0)
-        assert "standby" in reserve[0].command("status").stdout
+        assert "spare" in reserve[0].command("status").stdout
 
         founder.kill()
         until(member, lambda _: any(trains_in_full_group(collective(n, bool)) for n in reserve))

@@ -32,6 +32,7 @@ from murmura.node.commands.cli.render import (
 )
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.hints import complete_hints
+from murmura.node.stored.status_view.activity import role_text
 from murmura.node.stored.status_view.facts import Fact
 from murmura.node.stored.status_view.figures import figure_text
 from murmura.node.stored.status_view.notices import abridged
@@ -170,7 +171,8 @@ def _heading(view: StatusView) -> Iterator[Text]:
 
 
 def _tiles(view: StatusView, section: ModeSection) -> Columns:
-    tiles = [*((tile.label, tile.text) for tile in view.tiles), ("role", section.get("role"))]
+    role = role_text(section.get("role", ""))
+    tiles = [*((tile.label, tile.text) for tile in view.tiles), ("role", role)]
     cells = [Text.assemble((f"{label} ", "dim"), (text or "-", "bold")) for label, text in tiles]
     return Columns(cells, padding=(0, 3))
 

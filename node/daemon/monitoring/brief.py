@@ -25,6 +25,7 @@ from murmura.node.machine.host.screen import Screen
 from murmura.node.machine.public_address import maps_port
 from murmura.node.machine.reachability.reaching import MAPPED_S
 from murmura.node.modes import info_of
+from murmura.node.stored.status_view.activity import SPARE
 from murmura.node.stored.status_view.figures import ProgressFigures
 from murmura.node.stored.status_view.notices import further_text
 from murmura.node.stored.status_view.view import StatusView
@@ -43,7 +44,7 @@ log = logging.getLogger(__name__)
 _REDRAW_S: Final = 1.0
 _BAR_CELLS: Final = 12
 _RATE_STEP: Final = 4
-_ABOVE_LOADING: Final = ("training", LifecycleState.DRAINING, LifecycleState.PAUSED)
+_ABOVE_LOADING: Final = ("training", SPARE, LifecycleState.DRAINING, LifecycleState.PAUSED)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -205,8 +206,8 @@ def _facts(view: StatusView) -> Iterator[str]:
         yield activity.idle_reason
     elif missing and not activity.is_finished:
         yield f"waiting for {counted(missing, 'more machine')}"
-    elif activity.word == "on standby":
-        yield "on standby, since the others are faster without this machine"
+    elif activity.word == SPARE:
+        yield "a spare, since the run would not end sooner with this machine"
     elif activity.is_finished and not activity.waiting_for:
         yield "finished"
     elif activity.word != "training" and not trains_alone:

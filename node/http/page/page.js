@@ -218,7 +218,8 @@ function showStatus(status) {
   showSwarm(section, view);
   list(byId("part"), [
     ["state", view.activity.word + view.activity.detail], ["waiting for", view.activity.waiting_for], ["computing", view.computing],
-    ...PARTS.map(([key, name, unit]) => [name, section[key], unit]), ...pairs(view.work), ...pairs(view.membership),
+    ...PARTS.map(([key, name, unit]) => [name, section[key] === "standby" ? "spare" : section[key], unit]),
+    ...pairs(view.work), ...pairs(view.membership),
     ...pairs(view.tiles.filter((tile) => tile.is_detail)),
   ]);
   list(byId("machine"), [

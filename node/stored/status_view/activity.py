@@ -17,7 +17,8 @@ from murmura.protocols.status.remote import RemoteStatus
 
 Tone: TypeAlias = Literal["good", "idle", "bad"]
 
-_BY_ROLE: Final = {"helps": "helping", "standby": "on standby"}
+SPARE: Final = "spare"
+_BY_ROLE: Final = {"helps": "helping", "standby": SPARE}
 _GOOD: Final = ("training", "finished", *_BY_ROLE.values())
 
 
@@ -38,6 +39,11 @@ class ActivityView:
     """The answer to whether the node is training."""
 
 
+def role_text(role: str) -> str:
+    """Modes other than `pipeline` report a spare as `standby`, which earlier releases expect."""
+    return SPARE if role == "standby" else role
+
+
 def activity(state: str, facts: ModeSection, *, healthy: bool, lacks_stage: bool = False) -> str:
     """Return the word for what a node does.
 
@@ -53,7 +59,9 @@ def activity(state: str, facts: ModeSection, *, healthy: bool, lacks_stage: bool
     # Short waits for other members are a part of training.
     is_advancing = healthy and facts.get("step")
     is_stalled = lacks_stage or (facts.get("waiting_for") and not is_advancing)
-    return "training" if facts.get("in_run") and not is_stalled else "waiting"
+    if is_stalled or not facts.get("in_run"):
+        return "waiting"
+    return SPARE if facts.get("role") == SPARE else "training"
 
 
 def remote_activity(status: RemoteStatus) -> str:
@@ -61,7 +69,8 @@ def remote_activity(status: RemoteStatus) -> str:
     state = status["state"] or ""
     if state != LifecycleState.SERVING:
         return state
-    return _BY_ROLE.get(status.get("role") or "", "active")
+    role = status.get("role") or ""
+    return SPARE if role == SPARE else _BY_ROLE.get(role, "active")
 
 
 def activity_of(report: NodeStatus, members: MembersView, stages: Sequence[Stage]) -> ActivityView:

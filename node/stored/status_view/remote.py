@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from murmura.node.stored.status_view.activity import remote_activity
+from murmura.node.stored.status_view.activity import remote_activity, role_text
 from murmura.node.stored.status_view.members import name_of
 from murmura.node.stored.status_view.roster import Roster, RosterRow, speed_text
 from murmura.protocols.shown import shown_all
@@ -77,7 +77,7 @@ def _row(node: TopRow) -> NodeRow:
         seconds=status["state_seconds"],
         run_name=status["run_name"],
         mode=status["mode"],
-        role=status["role"],
+        role=status["role"] and role_text(status["role"]),
         step=status["step"],
         peers=status["peers"],
         problem=node.get("reported_problem"),

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from murmura.node.stored.status_view.activity import ActivityView
+from murmura.node.stored.status_view.activity import SPARE, ActivityView, role_text
 from murmura.node.stored.status_view.facts import Fact
 from murmura.node.stored.status_view.members import MembersView, ago, by_name
 from murmura.node.stored.status_view.sections import section_of
@@ -16,7 +16,7 @@ from murmura.protocols.end_date import Worker, seconds_to_end
 from murmura.protocols.pausing import MINUTES, Hours
 from murmura.protocols.status.node import NodeStatus
 
-_IDLE_ROLES: Final = ("spare", "standby", "helps")
+_IDLE_ROLES: Final = (SPARE, "helps")
 _RETURNS_WITHIN_S: Final = 2 * 86_400
 """A member with hours that has been absent for longer is not expected back."""
 _DATED_S: Final = 3600.0
@@ -132,7 +132,7 @@ def _rows(report: NodeStatus, members: MembersView) -> tuple[RosterRow, ...]:
         return RosterRow(
             peer_id=peer,
             name=members.name_of(peer),
-            role="" if absences[peer] else roles.get(peer, ""),
+            role="" if absences[peer] else role_text(roles.get(peer, "")),
             absence=absences[peer],
             has_left=peer in left,
             per_second=its.get("per_second") if its and is_working else None,

@@ -108,7 +108,7 @@ class PlannedWorkload(Workload):
                 role="standby",
                 samples_per_second=None,
                 resting=True,
-                waiting_for="a seat in the group (on standby: the run has more peers than `group_max`)",
+                waiting_for="a seat in the group (a spare: the run has more peers than `group_max`)",
             )
         if self._roster.is_spare:
             return replace(
@@ -128,7 +128,7 @@ class PlannedWorkload(Workload):
                 step=min(self._roster.run_step, self._budget.steps - 1),
                 samples_per_second=None,
                 resting=True,
-                waiting_for=f"{what} (on standby: averaging with this machine costs more time than it saves)",
+                waiting_for=f"{what} (a spare: averaging with this machine costs more time than it saves)",
             )
         if self._assignment.is_outside and not progress.waiting_for:
             return replace(progress, resting=True, waiting_for="the next round, to start training")

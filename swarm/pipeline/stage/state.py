@@ -73,7 +73,7 @@ Job: TypeAlias = Callable[[], Awaitable[None]]
 
 _NORM_SLACK: Final = 1.001
 """Replicas may round the norm of the same gradient differently."""
-_SPARE: Final = "standing by as a spare"
+_SPARE: Final = "waiting as a spare"
 _JOBS_MAX: Final = 1024
 """There is at most one job per decided record, and the ledger does not run this far ahead of a stuck stage."""
 

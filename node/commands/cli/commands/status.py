@@ -15,7 +15,7 @@ from murmura.node.commands.cli.options import json_option, node_options, print_j
 from murmura.node.errors import ControlError, NotRunningError
 from murmura.node.machine.control.client import ControlClient
 from murmura.node.machine.light.ask import status_of
-from murmura.node.stored.status_view.activity import remote_activity
+from murmura.node.stored.status_view.activity import remote_activity, role_text
 from murmura.node.stored.status_view.contributions import contributions_text
 from murmura.protocols.shown import shown
 from murmura.protocols.status.node import NodeStatus
@@ -130,6 +130,8 @@ def _show_peer(address: str, invite: str | None, *, as_json: bool) -> int:
         return exit_codes.OK
     if report.get("state"):
         report["state"] = remote_activity(report)
+    if role := report.get("role"):
+        report["role"] = role_text(role)
     readable = {**report, "contributions": contributions_text(report.get("contributions")) or None}
     facts = {k: v for k, v in readable.items() if v is not None and k != "schema_version"}
     if not facts:

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 PEERS_MAX: Final = 256
 _COLUMNS: Final = ("node", "state", "for", "run", "mode", "role", "step", "steps/min", "peers")
 _NUMBERS: Final = ("step", "steps/min", "peers", "accepted", "work")
-_ORDER: Final = {"active": 1, "helping": 2, "on standby": 2}
+_ORDER: Final = {"active": 1, "helping": 2, "spare": 2}
 """On a full screen, all other states come first."""
 _FRAME_LINES: Final = 3
 _WIDE: Final = 100
