@@ -87,7 +87,7 @@ class Sparing:
         return self._own()
 
     async def has_state(self) -> bool:
-        """Return whether the disk has more than the result from before the run was extended."""
+        """Return whether the disk has more than the result from before an extension, which sets `step`."""
         manifests = [checkpoint.manifest for checkpoint in await self._context.checkpoints.scan()]
         steps = self._context.run.training.steps
         if any(each.part != FINAL_PART or each.version >= steps for each in manifests):
