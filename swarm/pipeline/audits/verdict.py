@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
+import operator
 from collections.abc import Sequence
 from typing import Final
 
@@ -28,6 +29,8 @@ log = logging.getLogger(__name__)
 _SAMPLE_FAR: Final = 0.25
 _ROUNDING_FACTOR: Final = 2.0
 """Another device's rounding may have this many times the effect of the auditor's own."""
+_CODING_FACTOR: Final = 1.1
+"""Coding a tensor that differs only by rounding may cause this many times the error."""
 _PRECISE_SHARE: Final = 0.25
 """A parameter gradient with less than this share of bfloat16's error shows a more precise host."""
 
@@ -48,11 +51,8 @@ def verdict_untrusted(replay: StageReplay, boundary: Boundary, evidence: Evidenc
         return "passed"
     with Bfloat16Rounding():  # type: ignore[no-untyped-call]
         rounded = replay.compute(x, feedback)
-    output, gradient = (
-        None if result is None else boundary.as_received(result)
-        for result in (rounded.output, rounded.gradient)
-    )
-    coded = _deviations(Results(output, gradient, rounded.sample), exact, tolerance)
+    own = (_deviations(_as_received(each, boundary), exact, tolerance) for each in (exact, rounded))
+    coded = list(map(max, *own))
     rounding = _deviations(rounded, exact, tolerance)
     log.info(
         "audited results differ (output/input gradient/parameter gradient): errors=%s rounding=%s",
@@ -60,11 +60,21 @@ def verdict_untrusted(replay: StageReplay, boundary: Boundary, evidence: Evidenc
         _shown(coded),
     )
     factor = _ROUNDING_FACTOR * _rounding_share(error=errors[-1], effect=rounding[-1])
+    margins = _CODING_FACTOR, _CODING_FACTOR, 1.0  # the sample is sent exactly
+    allowed = map(max, limits, map(operator.mul, margins, coded))
     is_wrong = any(
-        error > math.hypot(max(limit, own), factor * effect)
-        for error, limit, own, effect in zip(errors, limits, coded, rounding, strict=True)
+        error > math.hypot(limit, factor * effect)
+        for error, limit, effect in zip(errors, allowed, rounding, strict=True)
     )
     return "failed" if is_wrong else "unclear"
+
+
+def _as_received(results: Results, boundary: Boundary) -> Results:
+    output, gradient = (
+        None if result is None else boundary.as_received(result)
+        for result in (results.output, results.gradient)
+    )
+    return Results(output, gradient, results.sample)
 
 
 def _rounding_share(*, error: float, effect: float) -> float:

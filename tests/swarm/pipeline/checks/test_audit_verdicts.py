@@ -22,6 +22,7 @@ from murmura.swarm.pipeline.planning import forecast
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.trainer.data import load_dataset
 from murmura.swarm.pipeline.transfer.boundary import Boundary
+from murmura.swarm.pipeline.transfer.shapes import input_spec
 from murmura.swarm.runtime.tensors.wire import to_wire
 from murmura.swarm.training.learner.batch import tensors_of
 from testkit.attacks.stages import BFLOAT16, FAULTS, SOUND, injected
@@ -126,6 +127,18 @@ def test_the_first_stage_is_judged_by_the_gradient_of_its_parameters(pipeline):
         with pytest.raises(RemoteProtocolError):
             pipeline.verdict(replace(sound, tensors=sound.tensors | {slot: ()}))
     assert forecast.layer_groups(pipeline.run, 0, memory_bytes=1000) == []
+
+
+@pytest.mark.parametrize("pipeline", ["adapters"], indirect=True)
+def test_a_code_that_distorts_a_gradient_accuses_no_honest_host(pipeline, monkeypatch):
+    encode = pipeline.boundary._encode
+    sound = pipeline.evidence(SOUND)[-1]
+    spec = input_spec(pipeline.run, 2, 1, sound.trace.length)
+    gradient = pipeline.boundary.unpack_untrusted(sound.tensors["gradient"], spec, "gradient")
+    monkeypatch.setattr(pipeline.boundary, "_encode", lambda tensor: encode(0.71 * tensor))
+    for factor, expected in ((0.7, "unclear"), (0.6, "failed")):
+        sent = sound.tensors | {"gradient": encode(factor * gradient)}
+        assert pipeline.verdict(replace(sound, tensors=sent)) == expected
 
 
 @pytest.mark.slow
