@@ -35,6 +35,7 @@ def page() -> Iterator[str]:
         " QLoRA on Gemma 4 E2B, add 3 GB: the forecast overlooks that its per-layer embeddings"
         " keep 16 bits. MXFP4 and block-wise FP8 weights are widened first, so they need as much"
         " as others. bitsandbytes NF4 needs about as much as QLoRA; AWQ and GPTQ are refused."
+        " Adapters need less if their base is [streamed](../performance.md#models-that-exceed-the-card)."
         " A member that downloads over 40 GB needs `--fetch-max-mb`."
     )
     header = [

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import math
 import re
+import sys
 from dataclasses import replace
 from typing import Literal
 
@@ -40,7 +41,8 @@ _DATA = Dataset(
 
 
 def need_bytes(run: RunSpec) -> int:
-    need = largest_need(run, Memory(0))
+    """Return the least memory without streaming."""
+    need = largest_need(run, Memory(sys.maxsize))
     assert need is not None
     return need.host_bytes
 
