@@ -71,7 +71,10 @@ _SETTINGS = {
         "cpu_bfloat16": ("", "Train in bfloat16 on a CPU that has instructions for it."),
         "float16": ("", "Train in float16 on a GPU such as a T4, V100 or RTX 20."),
         "compile": ("", "Use torch.compile after 15 minutes of training."),
-        "memory_max_mb": ("MB", "Accept no new work while memory use exceeds this."),
+        "memory_max_mb": (
+            "MB",
+            "Fit the run in this much memory, and accept no new work above it.",
+        ),
         "transport_memory_max_mb": ("MB", "Restart the transport if its memory use exceeds this."),
     },
     "Role": {

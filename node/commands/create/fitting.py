@@ -81,6 +81,7 @@ def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> D
         speeds=choices.unequal_speeds,
         skips_8_bits=bool(machines[0].gpu_bytes) and found.machine.has_bitsandbytes,
         takes_lean_experts=not obstacle,
+        is_limited=not (choices.memory or machines[0].gpu_bytes) and found.machine.has_memory_limit,
     )
     wanted = Setup.of(choices)
     if found.model and found.model.nf4_parameters:
@@ -198,6 +199,7 @@ class Fitter:
       skips_8_bits: on a GPU, 8-bit frozen weights are several times as slow as 4-bit ones.
       takes_lean_experts: without stages, 16-bit experts are an option.
       may_stream: a setup also fits if its frozen layers are streamed.
+      is_limited: the machine has more memory than the node's own setting allows.
     """
 
     run_of: Callable[[Setup], RunSpec]
@@ -208,6 +210,7 @@ class Fitter:
     skips_8_bits: bool = False
     takes_lean_experts: bool = False
     may_stream: bool = False
+    is_limited: bool = False
 
     def choose(self, wanted: Setup, say: Say) -> Setup:
         """Return the best setup that fits and keeps the user's choices. Raises ConfigError."""
@@ -224,7 +227,8 @@ class Fitter:
                 )
             )
             say(Topic.MEMORY.detail(f"  Otherwise, {self._alternatives(wanted, besides=chosen)}"))
-            say(Topic.MEMORY.summary(f"It fits in memory with {chosen.flags}"))
+            outcome = "It needs the least memory" if self._streams(chosen) else "It fits in memory"
+            say(Topic.MEMORY.summary(f"{outcome} with {chosen.flags}"))
         run = self.run_of(chosen)
         parts = forecasts(run)
         if parts and parts[0].stage is None:  # any further parts are held beside the first
@@ -369,9 +373,10 @@ class Fitter:
                 found.append(next(filter(None, setups), None))
         flags = dict.fromkeys(setup.flags for setup in found if setup)
         commands = "".join(f"`murmura new PATH --model MODEL {each}`, or " for each in flags)
-        advice = (
-            f"use {commands}`murmura new PATH --model MODEL --memory SIZE` for a larger machine"
-        )
+        sizes = "--gpu-memory SIZE " * bool(self.machines[0].gpu_bytes) + "--memory SIZE"
+        advice = f"use {commands}`murmura new PATH --model MODEL {sizes}` for a larger machine"
+        if self.is_limited:
+            advice = f"use {commands}a higher limit: `murmura train DATA --memory-max-mb MB`"
         if self.pretrained:
             return advice
         return advice.replace("murmura new PATH --model MODEL", "murmura new PATH")

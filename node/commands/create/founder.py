@@ -28,6 +28,8 @@ class FounderMachine:
     has_bitsandbytes: bool = True
 
     # Only the report depends on these.
+    has_memory_limit: bool = False
+    """`memory` is the node's own limit."""
     threads: int = 1
     has_cpu_bfloat16: bool = False
     free_gpu_bytes: int = sys.maxsize
@@ -37,11 +39,13 @@ class FounderMachine:
     @classmethod
     def read(cls, config: NodeConfig, cores: int, state_dir: Path) -> FounderMachine:
         """Takes seconds on a machine with a GPU."""
+        memory = idle_memory(config)
         return cls(
             compute=FlopRate.of_node(config, config.threads or cores),
-            memory=idle_memory(config),
+            memory=memory,
             upload_bytes_s=Hardware.of_node(config).stated_upload_bytes_s,
             has_bitsandbytes=importlib.util.find_spec("bitsandbytes") is not None,
+            has_memory_limit=memory.host_bytes >> 20 == config.memory_max_mb,
             threads=config.compute_threads,
             has_cpu_bfloat16=uses_cpu_bfloat16(config),
             free_gpu_bytes=usable_memory(config).gpu_bytes,

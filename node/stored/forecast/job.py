@@ -16,6 +16,8 @@ from murmura.swarm.runtime.planning.sample_cost import mean_tokens, token_flops,
 
 DOWNLOAD_SPEEDUP: Final = 5.0
 """A home link's download, relative to its upload."""
+_FILE_BYTES: Final = 5e9
+"""The usual limit of a published weight file. A member fetches each of its files whole."""
 _PROGRAM_S: Final = 8.0
 """Creating the run, starting a node with torch, exporting and exiting."""
 _LIBRARIES_S: Final = 12.0
@@ -48,12 +50,13 @@ def job_seconds(
 
 
 def download_bytes(run: RunSpec) -> int:
-    """Return what a member downloads of a base model in 16 bits or NF4: all of it, or a stage."""
+    """Return what a member downloads of a base model in 16 bits or NF4: all, or a stage's files."""
     model = run.model.transformer
     if model is None or not run.model.directory:
         return 0
     bits = 16 * (model.parameters - model.nf4_parameters) + NF4_BITS * model.nf4_parameters
-    return int(bits / 8 / max(1, info_of(run.mode).stages(run)))
+    share = bits / 8 / max(1, info_of(run.mode).stages(run))
+    return int(min(bits / 8, share + _FILE_BYTES))
 
 
 def download_seconds(run: RunSpec, hardware: Hardware) -> float:

@@ -160,8 +160,11 @@ def _resident_need(spec: RunSpec, part: Forecast, memory: Memory, activations: i
 
 
 def describe_need(spec: RunSpec, part: Forecast, memory: Memory) -> str:
-    how = ", streaming its frozen layers" if streams(spec, part, memory) else ""
-    return f"needs at least {least_need(spec, part, memory)}{how} (available: {memory})"
+    need = least_need(spec, part, memory)
+    if not streams(spec, part, memory):
+        return f"needs at least {need} (available: {memory})"
+    amount = f"{need}" if memory.holds(need) else f"at least {need}"
+    return f"needs {amount}, streaming its frozen layers (available: {memory})"
 
 
 def forecast_reports(spec: RunSpec, config: NodeConfig) -> list[dict[str, Any]]:

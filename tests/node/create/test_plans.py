@@ -17,6 +17,7 @@ from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.forecast.cards import card_named
 from murmura.node.stored.forecast.comparison import best_plan, plans
 from murmura.node.stored.forecast.hardware import FlopRate
+from murmura.node.stored.forecast.job import download_bytes
 from murmura.node.stored.forecast.joining import RunState
 from murmura.node.stored.forecast.memory import resident_layers_max
 from murmura.node.stored.forecast.plan import plan_for
@@ -113,6 +114,21 @@ def test_too_little_memory_or_disk_for_streaming_is_refused_with_the_amounts():
     check_disk(run, found, downloads=False)
     with pytest.raises(ConfigError, match=r"15.4 GB for its frozen layers and 61.1 GB.*has 50.0"):
         check_disk(run, found, downloads=True)
+
+
+def test_a_refusal_names_the_option_that_limits_the_memory():
+    with pytest.raises(ConfigError, match="--gpu-memory SIZE"):
+        plan(LARGE, MACHINES["3060"], gpu_memory=1 << 30, mode="collective")
+    limited = replace(machine_with("", gigabytes=1), has_memory_limit=True)
+    with pytest.raises(ConfigError, match=r"--memory-max-mb MB`$"):
+        plan(LARGE, limited, mode="collective")
+
+
+def test_stages_save_no_download_of_a_model_in_one_file():
+    small = JOBS["1.7B, 500 instructions"]
+    whole, split = (plan(small, MACHINES["3060"], stages=n).run for n in (0, 4))
+    assert download_bytes(split) >= download_bytes(whole)
+    assert download_bytes(plan(MIXTURE, MACHINES["3060"], stages=4).run) < 21e9
 
 
 def test_a_joiner_counts_the_layers_that_it_must_map(tmp_path):

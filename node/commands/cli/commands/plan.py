@@ -252,7 +252,9 @@ def _lines(
             part = "the largest stage" if row.mode == "pipeline" else "a node"
             yield f"In {row.mode} mode, the run {verdict}: {part} needs at least {row.least_memory}."
         if row.fits is False and row.mode == run.mode:
-            yield "`murmura new PATH --memory SIZE` chooses settings that fit."
+            has_gpu = bool(row.least_memory and row.least_memory.gpu_bytes)
+            sizes = "--gpu-memory SIZE " * has_gpu + "--memory SIZE"
+            yield f"`murmura new PATH {sizes}` chooses settings that fit."
         if row.join_seconds is not None and row.mode == run.mode and not planned.scaling:
             yield f"A further machine joins in about {duration(row.join_seconds)}."
     yield from caveats(run)
@@ -279,7 +281,8 @@ def _recommendation(planned: Planned, run: RunSpec) -> Iterator[str]:
             f"Time to an equally good model, with a download at {DOWNLOAD_SPEEDUP:g} times the"
             f" upload's speed: {', '.join(times)}."
         )
-    elif any(row.gain > best.gain and row.fits is not False for row in planned.plans):
+        return
+    if any(row.gain > best.gain and row.fits is not False for row in planned.plans):
         reason = "needs no change" if best.mode == run.mode else "sends less"
         yield f"It is about as fast as the fastest mode, and {reason}."
     is_split = run.traits.has(Feature.SPLIT_MODEL)
