@@ -70,7 +70,7 @@ def _on_standby(run: RunSpec, hardware: Hardware, nodes: int, alone_s: float) ->
     bound = f"{most} per day" if alone_s > DAY_S else f"about {most} for the run"
     text = (
         f"little if, as forecast with {hardware.link}, one machine trains while the others are"
-        f" as spares; up to {bound} if they share the work"
+        f" spares; up to {bound} if they share the work"
     )
     if hardware.stated_upload_bytes_s:
         return text

@@ -172,4 +172,5 @@ def _streamed_layers(residency: Residency, free_bytes: int, spare_bytes: int | N
     most = layers if spare_bytes is None else fitting[0] + spare_bytes // size
     times = {n: residency.token_seconds(n, budgets[n]) for n in fitting if n <= most}
     fastest = min(times.values())
-    return min(n for n in times if times[n] <= fastest * (_TIE if n else _GAIN_MIN))
+    fewest: int = min(n for n in times if times[n] <= fastest * (_TIE if n else _GAIN_MIN))
+    return fewest

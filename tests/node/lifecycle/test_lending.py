@@ -182,14 +182,14 @@ def test_a_forecast_of_standby_does_not_promise_a_megabyte_per_day():
         PLAIN | days | {"mode": "collective", "collective": {"recipe": "pretraining"}}
     )
     text = expected_traffic(run, NodeConfig(device="cpu", threads=64, upload_mbit_s=0.1))
-    assert "as spares; up to 2.2 GB per day" in text
+    assert "are spares; up to 2.2 GB per day" in text
 
 
 def test_a_forecast_of_standby_says_what_the_run_costs_on_fast_links():
     short = {"model": {"width": 1024}, "training": {"steps": 10, "batch": 4}}
     run = run_from_plain(PLAIN | short | {"collective": {"recipe": "fine-tuning"}})
     text = expected_traffic(run, NodeConfig(device="cpu", threads=1))
-    assert "as spares" in text
+    assert "are spares" in text
     assert text.endswith("GB for the run at 1 Gbit/s")
 
 
