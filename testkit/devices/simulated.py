@@ -262,6 +262,11 @@ def memories(values):
     return [value.untyped_storage().host for value in values if _on_card(value) and value.numel()]
 
 
+def _histogram(values, *args, **kwargs):
+    """Unlike a CPU, CUDA also counts integers."""
+    return torch.histc(values.double(), *args, **kwargs).to(values.dtype)
+
+
 def _compute(op, *args, **kwargs):
     name = op.overloadpacket.__name__
     if not state.has_kernels:
@@ -288,6 +293,8 @@ def _compute(op, *args, **kwargs):
         op = aten.convolution.default
     elif name == "convolution_backward_overrideable":
         op, args = aten.convolution_backward.default, (*args[:3], [args[0].size(1)], *args[3:])
+    elif name == "histc":
+        op = _histogram
     elif name.startswith(("bitwise_", "remainder")):
         op = op.overloadpacket  # a Python number arrives where the overload wants a tensor
     call = partial(

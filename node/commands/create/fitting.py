@@ -373,8 +373,10 @@ class Fitter:
                 found.append(next(filter(None, setups), None))
         flags = dict.fromkeys(setup.flags for setup in found if setup)
         commands = "".join(f"`murmura new PATH --model MODEL {each}`, or " for each in flags)
-        sizes = "--gpu-memory SIZE " * bool(self.machines[0].gpu_bytes) + "--memory SIZE"
-        advice = f"use {commands}`murmura new PATH --model MODEL {sizes}` for a larger machine"
+        larger = "`murmura new PATH --model MODEL --memory SIZE`"
+        if self.machines[0].gpu_bytes:
+            larger = "`murmura new PATH --model MODEL --gpu-memory SIZE --memory SIZE`"
+        advice = f"use {commands}{larger} for a larger machine"
         if self.is_limited:
             advice = f"use {commands}a higher limit: `murmura train DATA --memory-max-mb MB`"
         if self.pretrained:

@@ -9,11 +9,10 @@ from typing import Final
 
 from murmura.node.stored.forecast.cards import Card
 from murmura.node.stored.forecast.memory import Memory, forecasts, least_need, streams
-from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
+from murmura.swarm.inputs.models.cut import Cut
 from murmura.swarm.inputs.models.residency import Residency, Speeds
 from murmura.swarm.mode_info import Forecast
-from murmura.swarm.pipeline.transfer.shapes import stage_cut
 from murmura.swarm.runtime.planning.estimates import MemberSpeed
 
 _PRODUCT_SPEEDUP: Final = 2.2
@@ -50,7 +49,8 @@ def _slowdown(run: RunSpec, part: Forecast, card: Card, memory: Memory) -> float
     if part.stage is None:
         residency = Residency.of_whole(run, model, is_mixed=card.products != "float32")
     else:
-        cut, samples = stage_cut(run, part.stage), pipeline_of(run).samples
+        cut = Cut(range(part.layers), part.stage == 0, part.stage == len(forecasts(run)) - 1)
+        samples = run.training.batch // getattr(run.table, "microbatches", 1)
         residency = Residency.of_stage(
             run, model, cut, samples, is_mixed=card.products == "bfloat16"
         )

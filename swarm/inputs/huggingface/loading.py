@@ -119,11 +119,11 @@ def _streaming(network: Any, bits: int, nf4_parameters: int, target: Target) -> 
 
 def _load_streamed(folder: Path, build: Callable[[], CausalLm], streaming: _Streaming) -> CausalLm:
     device = torch.device(streaming.device)
+    source = "the disk" if device.type == "cpu" else "host memory"
     log.warning(
-        "the model does not fit on %s, so each token waits for layers from %s; for everyday use,"
-        " `murmura export PATH.gguf` and llama.cpp are faster",
-        "this machine" if device.type == "cpu" else device,
-        "the disk" if device.type == "cpu" else "host memory",
+        "the model is too large to stay loaded, so each token waits for layers from %s; for"
+        " everyday use, `murmura export PATH.gguf` and llama.cpp are faster",
+        source,
     )
     try:
         with mapping(str(folder), streaming.layers, 0 if streaming.is_mapped else None):

@@ -38,8 +38,8 @@ class OnlyLiarsBanned(checker.Checker):
 
     @on(Banned)
     def banned(self, peer: AuditingPeer, note: Banned) -> None:
-        if note.offender not in self.world.liars:
-            raise self.broken(f"{note.offender!r} is banned: {note.reason}")
+        if note.liar not in self.world.liars:
+            raise self.broken(f"{note.liar!r} is banned: {note.reason}")
 
 
 class ProofHolds(checker.Checker):

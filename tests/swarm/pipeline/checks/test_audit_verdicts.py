@@ -169,7 +169,7 @@ def test_rounding_excuses_only_a_host_whose_parameter_gradient_shows_it(pipeline
     evidence = pipeline.evidence(SOUND)[2]
 
     def verdict(errors, rounding):
-        with mock.patch.object(verdicts, "_deviations", side_effect=[errors, rounding, rounding]):
+        with mock.patch.object(verdicts, "_deviations", side_effect=[errors, *[rounding] * 3]):
             return pipeline.verdict(evidence)
 
     assert verdict([0.0, 0.33, 0.0], rounding=[0.0, 0.24, 0.11]) == "failed"
