@@ -66,3 +66,13 @@ class Note(str):
 
 
 Say: TypeAlias = Callable[[Note], None]
+
+
+def only_progress(say: Say) -> Say:
+    """For work that is repeated later, which reports its findings then."""
+
+    def progress(note: Note) -> None:
+        if note.level is Level.PROGRESS:
+            say(note)
+
+    return progress

@@ -405,6 +405,14 @@ class Replicating(Protocol):
 
 
 @runtime_checkable
+class ExportsBeforeScore(Protocol):
+    """Additional interface of modes whose export would have to wait for their final score."""
+
+    before_score: Callable[[], Awaitable[None]]
+    """The node sets it. It is called when the mode has its final model."""
+
+
+@runtime_checkable
 class Concluding(Protocol):
     """Additional interface of modes whose members end with one model, which the node then records.
 

@@ -177,7 +177,7 @@ class ModeInfo:
     takes_device: bool = False
     """Whether the mode supports GPUs and `measure` takes a `device` keyword. Otherwise CPU only."""
     takes_devices: bool = False
-    """Whether one node can use several devices."""
+    """Whether one node can use several devices, and `measure` takes `spare_bytes` and `speedups`."""
     node_per_device: bool = False
     """Whether a node with several devices starts a further node for each of the others."""
     metrics: tuple[Metric, ...] = ()

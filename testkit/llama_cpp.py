@@ -17,7 +17,8 @@ from murmura.node.commands.cli.commands.new import run_file_for
 from murmura.protocols.run import HuggingFaceSpec, run_from_plain
 from murmura.swarm.inputs.kinds.models.registry import build_stage
 from murmura.swarm.inputs.tokenizers.loading import start_tokens
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 
 _PROGRAM: Final = "llama-perplexity"
 _TEXT: Final = Path(__file__).parents[1] / "docs/contributing/extending.md"

@@ -17,7 +17,8 @@ from benchmarks.published.scoring import our_loss
 from benchmarks.real_models.models import model_folder
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.training.learner.task import open_task
 

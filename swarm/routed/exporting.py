@@ -11,9 +11,10 @@ from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.results.expert_library.expert import BASE, Expert, find
 from murmura.swarm.results.expert_library.files import write_library
 from murmura.swarm.results.expert_library.merging import merge_helpful, merge_nearest
+from murmura.swarm.results.export.facts import describe, export_facts
 from murmura.swarm.results.export.result import ResultError
 from murmura.swarm.results.export.stored_model import StoredModel
-from murmura.swarm.results.export.writing import describe, export_facts, write_export
+from murmura.swarm.results.export.writing import write_export
 from murmura.swarm.routed.scoring import explained, loss_of
 from murmura.swarm.routed.stored import StoredExperts
 from murmura.swarm.training.learner.personal import open_validation_task

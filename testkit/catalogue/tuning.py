@@ -15,7 +15,8 @@ from murmura.swarm.inputs.huggingface.cutting import check_cached
 from murmura.swarm.inputs.huggingface.stored import StoredTensors
 from murmura.swarm.inputs.kinds.models.registry import build_stage
 from murmura.swarm.inputs.model_files.folder import weight_files
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from testkit.catalogue.checkpoint import Checkpoint
 from testkit.catalogue.creating import new
 from testkit.catalogue.folders import write_shrunken

@@ -9,6 +9,7 @@ from murmura.swarm.inputs.huggingface.causal_lm import bare
 from murmura.swarm.inputs.huggingface.frozen import freeze, operand
 from murmura.swarm.inputs.huggingface.grouped import grouped_product
 from murmura.swarm.inputs.huggingface.loading import Target
+from murmura.swarm.inputs.huggingface.norms import FUSED_FAMILIES
 from murmura.swarm.inputs.huggingface.text_model import open_folder
 from murmura.swarm.runtime.hosting.device import find_device, precision, relative_error
 from murmura.swarm.runtime.hosting.scaled_rows import float16_linear
@@ -53,7 +54,7 @@ def test_batched_experts(card, kind, bits, rank, capability, error):
 
 
 @pytest.mark.sampled
-@pytest.mark.parametrize("family", gpu_layers.FUSED_FAMILIES)
+@pytest.mark.parametrize("family", FUSED_FAMILIES)
 def test_fused_norms(card, family):
     def built():
         sizes = {"num_hidden_layers": 1, "num_local_experts": 2, "num_experts_per_tok": 2}

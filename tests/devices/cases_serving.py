@@ -8,7 +8,8 @@ import torch
 from murmura.node.commands.results.exported import open_export
 from murmura.node.errors import ConfigError
 from murmura.swarm.inputs.huggingface import stored
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from murmura.swarm.runtime.hosting.device import device_of
 from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.training.learner.task import open_task

@@ -13,7 +13,8 @@ from murmura.swarm.inputs.models import residency
 from murmura.swarm.inputs.models.residency import Residency
 from murmura.swarm.pipeline.stage.model import open_stage
 from murmura.swarm.pipeline.trainer.data import load_dataset
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from murmura.swarm.runtime.hosting import device
 from murmura.swarm.runtime.hosting.speedups import Speedups
 from murmura.swarm.training.learner.batch import tensors_of

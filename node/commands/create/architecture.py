@@ -124,10 +124,12 @@ def llama_of_size(parameters: int, *, tokens: int, stages: int = 0, experts: int
 
     smallest = [shallowest(width) for width in _WIDTHS]
     if not (fitting := [model for model in smallest if model.parameters <= parameters]):
+        is_large = smallest[0].embedding_parameters > smallest[0].parameters / 2
         raise ConfigError(
             f"with a vocabulary of {tokens:,} tokens, the smallest model has"
             f" {smallest[0].parameters:,} parameters",
-            "raise `murmura new PATH --size N`, or choose a tokenizer with fewer tokens",
+            "raise `murmura new PATH --size N`"
+            + (", or train a smaller tokenizer with `--tokenizer new`" if is_large else ""),
         )
     usual = min((_grown(model, parameters) for model in fitting), key=_distortion)
     is_narrow = usual.width in _FINE_WIDTHS and usual.layers > 2 * max(_depths(usual.width, layers))

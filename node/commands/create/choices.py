@@ -23,6 +23,8 @@ DEFAULT_RANK: Final = 16
 """For a run that needs adapters, although the user has named no rank."""
 EXPERT_RANK: Final = 16
 DEFAULT_TOKENIZER: Final = "HuggingFaceTB/SmolLM2-135M"
+NEW_TOKENIZER: Final = "new"
+"""The value of `--tokenizer` that trains one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

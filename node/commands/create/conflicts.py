@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
-from murmura.node.commands.create.choices import Choices
+from murmura.node.commands.create.choices import NEW_TOKENIZER, Choices
 from murmura.node.errors import ConfigError
 from murmura.protocols.run.traits import Feature, traits_of
 
@@ -70,6 +70,10 @@ _RULES: Final = (
     _Need(lambda c: c.upload, "--upload", Feature.UPLOAD),
     # The model
     _Refuse(lambda c: c.tokenizer and not c.size, "--tokenizer requires --size"),
+    _Refuse(
+        lambda c: c.tokenizer == NEW_TOKENIZER and c.own_data,
+        "--own-data excludes --tokenizer new, which would show members the words of your data",
+    ),
     _Refuse(
         lambda c: c.moe and not c.size and (c.model or not c.has_remote_experts),
         "--moe requires --size",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -30,8 +31,10 @@ from murmura.swarm.inputs.data.shards.selection import Choice
 from murmura.swarm.inputs.data.shards.survey import (
     Downloads,
     Located,
+    Reading,
     ShardSurvey,
     locate_shards,
+    sample_texts,
     survey_shards,
 )
 from murmura.swarm.inputs.hub.client import Meter
@@ -92,23 +95,36 @@ def survey_corpus(corpus: Located, choices: Choices, model: ModelFolder, say: Sa
     )
 
 
+def shard_texts(corpus: Located, choices: Choices) -> Iterator[str]:
+    """Yield text from the shards that the survey samples. Raises DataError, NodeError."""
+    with _reading(choices) as reading:
+        texts = sample_texts(corpus, reading)
+    yield from texts
+
+
 def _sample(corpus: Located, choices: Choices, model: ModelFolder, context: int) -> ShardSurvey:
     encoder = TokenEncoder(model.spec, load_tokenizer(model.path), None)
-    options = reading_options("", choices)
-    try:
+    with _reading(choices) as reading:
         return survey_shards(
             corpus,
             encoder,
+            reading,
             context=context,
             held_out=choices.validation or 0.05,
-            column=options.column or "text",
-            encoding=options.encoding,
-            downloads=Downloads(
-                sample_folder(node_paths(choices.state_dir)),
-                partial(keep_sample, state_dir=choices.state_dir),
-            ),
             subset=choices.subset,
         )
+
+
+@contextmanager
+def _reading(choices: Choices) -> Iterator[Reading]:
+    """Say how to read the sample, and explain a failure."""
+    options = reading_options("", choices)
+    downloads = Downloads(
+        sample_folder(node_paths(choices.state_dir)),
+        partial(keep_sample, state_dir=choices.state_dir),
+    )
+    try:
+        yield Reading(options.column or "text", options.encoding, downloads)
     except DataError as error:
         if "column" not in str(error):
             raise

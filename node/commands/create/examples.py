@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -15,11 +16,13 @@ from murmura.node.commands.create.own_data import context_for_members, own_table
 from murmura.node.commands.create.rehearsal import rehearsal_for
 from murmura.node.commands.create.task import with_task
 from murmura.node.errors import ConfigError
-from murmura.protocols.notes import Say
+from murmura.protocols.notes import Say, only_progress
 from murmura.protocols.run import ExamplesSpec
 from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.inputs.data.corpus.summary import summary_of
 from murmura.swarm.inputs.data.corpus.survey import Limits, Survey, survey
+from murmura.swarm.inputs.data.examples.example import Passage
+from murmura.swarm.inputs.data.examples.reading import read_records
 from murmura.swarm.inputs.data.examples.report import DatasetReport
 from murmura.swarm.inputs.data.tasks.kinds import TaskKind
 from murmura.swarm.inputs.hub.client import Meter
@@ -38,14 +41,9 @@ def survey_examples(
     meter: Meter | None = None,
 ) -> Dataset:
     """Read and tokenize all of the data, and `say` what it has. Raises ConfigError, DataError."""
-    place = data_on_disk(place, choices.subset, choices.split, say=say, meter=meter)
-    # The path is absolute because a service runs in another working directory.
-    pattern = Path(place).expanduser().absolute()
     limits = model.limits if model else Limits(conversation=0, text=choices.context or CONTEXT)
     has_weights = model is not None and model.has_weights
-    options, kind = with_task(
-        reading_options(str(pattern), choices), choices, say, has_weights=has_weights
-    )
+    options, kind = _located(place, choices, say, meter, has_weights=has_weights)
     report = DatasetReport()
     try:
         found = survey(
@@ -80,6 +78,27 @@ def survey_examples(
         return data
     table = own_table(found, data, choices, has_weights=has_weights)
     return replace(data, table=table, context=context_for_members(found, limits))
+
+
+def example_texts(place: str, choices: Choices, say: Say, meter: Meter | None) -> Iterator[str]:
+    """Yield the training text of a new model. Raises ConfigError, DataError, OSError."""
+    options, _ = _located(place, choices, only_progress(say), meter, has_weights=False)
+    for record in read_records(options.pattern, options, DatasetReport()):
+        if record.validation:
+            continue
+        if isinstance(record.example, Passage):
+            yield record.example.text
+        else:
+            yield from (message.content for message in record.example.messages)
+
+
+def _located(
+    place: str, choices: Choices, say: Say, meter: Meter | None, *, has_weights: bool
+) -> tuple[ExamplesSpec, TaskKind]:
+    place = data_on_disk(place, choices.subset, choices.split, say=say, meter=meter)
+    # The path is absolute because a service runs in another working directory.
+    options = reading_options(str(Path(place).expanduser().absolute()), choices)
+    return with_task(options, choices, say, has_weights=has_weights)
 
 
 def reading_options(pattern: str, choices: Choices) -> ExamplesSpec:

@@ -7,13 +7,13 @@ import shutil
 import tempfile
 import threading
 import weakref
-from collections.abc import Set
+from collections.abc import Iterable, Set
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from murmura.node.commands.create.choices import DEFAULT_TOKENIZER, Choices
+from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.downloads import download_notes
 from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.hub import model_on_disk
@@ -63,9 +63,17 @@ _NF4_SHARE_COMPLETE: Final = 0.99
 """The rest is norms, biases and routers, which `--base-bits` does not quantize either."""
 
 
-def open_model_folder(choices: Choices, say: Say, meter: Meter | None = None) -> ModelFolder:
-    """Create, fetch or unpack the model that the options name. Raises DataError, NodeError."""
+def open_model_folder(
+    choices: Choices, texts: Iterable[str], say: Say, meter: Meter | None = None
+) -> ModelFolder:
+    """Create, fetch or unpack the model that the options name. Raises DataError, NodeError.
+
+    Args:
+      texts: see `create_model`.
+    """
     try:
+        if choices.size:
+            return ModelFolder(create_model(choices, texts, say), choices)
         is_split_hub_model = choices.stages > 1 and is_hub_name(choices.model)
         if is_split_hub_model and (model := _without_weights(choices, say)):
             return model
@@ -258,22 +266,6 @@ def _without_weights(choices: Choices, say: Say) -> ModelFolder | None:
 
 
 def _directory(choices: Choices, say: Say, meter: Meter | None) -> Path:
-    if choices.size:
-        if not choices.tokenizer:
-            say(
-                Topic.MODEL.summary(
-                    f"Using the tokenizer of {DEFAULT_TOKENIZER}, which suits English and code"
-                    " (`murmura new PATH --tokenizer NAME` changes it)"
-                )
-            )
-        return create_model(
-            choices.size,
-            choices.tokenizer or DEFAULT_TOKENIZER,
-            context=choices.context,
-            stages=choices.stages,
-            experts=choices.moe,
-            state_dir=choices.state_dir,
-        )
     check = functools.partial(_check_nf4, choices=choices)
     path = Path(model_on_disk(choices.model, say, meter, check)).expanduser().absolute()
     return unpack_gguf(path) if path.suffix == GGUF_SUFFIX else path

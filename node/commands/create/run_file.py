@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import functools
 import re
 import secrets
+from collections.abc import Iterable
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.conflicts import refuse_conflicts
-from murmura.node.commands.create.corpus import find_corpus, survey_corpus
+from murmura.node.commands.create.corpus import find_corpus, shard_texts, survey_corpus
 from murmura.node.commands.create.created_files import node_paths
-from murmura.node.commands.create.examples import survey_examples
+from murmura.node.commands.create.examples import example_texts, survey_examples
 from murmura.node.commands.create.findings import Findings
 from murmura.node.commands.create.fitting import NeedsStagesError, fitted_draft
 from murmura.node.commands.create.founder import FounderMachine
@@ -27,11 +29,12 @@ from murmura.node.commands.create.suggestions import suggested_models
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.container import cores_available
 from murmura.node.modes import info_of
-from murmura.protocols.notes import Level, Note, Say, Topic
+from murmura.protocols.notes import Say, Topic, only_progress
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.spec import RUN_BYTES_MAX
 from murmura.protocols.shown import shown
 from murmura.swarm.inputs.data.errors import DataError, NeedsModelError
+from murmura.swarm.inputs.data.shards.survey import Located
 from murmura.swarm.inputs.hub.client import Meter
 from murmura.swarm.inputs.huggingface.hub import is_hub_name
 
@@ -51,6 +54,7 @@ def create_run_file(pattern: str, choices: Choices, say: Say, meter: Meter | Non
         choices.with_implied(),
         model=hub_name(choices.model, "model"),
         tokenizer=hub_name(choices.tokenizer, "model"),
+        confirm=functools.cache(choices.confirm),  # the data may be read more than once
     )
     choices = with_parent(choices, say)
     refuse_conflicts(choices)
@@ -62,10 +66,16 @@ def create_run_file(pattern: str, choices: Choices, say: Say, meter: Meter | Non
     try:
         if choices.chooses_stages and choices.model and not choices.stages:
             _try_before_download(pattern, choices, machine, say, meter)
-        model = _open_model(choices, say, meter)
+        corpus = None
+        if choices.size:
+            corpus = find_corpus(pattern, choices, has_weights=False, say=say, meter=meter)
+        texts = (
+            shard_texts(corpus, choices) if corpus else example_texts(pattern, choices, say, meter)
+        )
+        model = _open_model(choices, texts, say, meter)
         if model and choices.has_remote_experts:
             check_experts(model.spec)
-        found = _survey(pattern, choices, machine, model, say, meter)
+        found = _survey(pattern, choices, machine, model, say, meter, corpus)
         draft = planned_draft(choices, found, model, say)
         if choices.may_add_stages:
             check_disk(draft.run(), found, downloads=False)
@@ -116,10 +126,7 @@ def _try_before_download(
     """Meet any error first: the founder of a split model needs only the weights of its own stage."""
     from murmura.node.commands.create.model_folder import open_outline  # loads torch
 
-    def progress(note: Note) -> None:
-        if note.level is Level.PROGRESS:
-            say(note)
-
+    progress = only_progress(say)
     if model := open_outline(choices, progress):
         found = _survey(place, choices, machine, model, progress, meter)
         draft = fitted_draft(with_adapters(choices, found.data), found, model, progress)
@@ -127,12 +134,14 @@ def _try_before_download(
             check_disk(draft.run(), found, downloads=True)
 
 
-def _open_model(choices: Choices, say: Say, meter: Meter | None) -> ModelFolder | None:
+def _open_model(
+    choices: Choices, texts: Iterable[str], say: Say, meter: Meter | None
+) -> ModelFolder | None:
     if not choices.has_model:
         return None
     from murmura.node.commands.create.model_folder import open_model_folder  # loads torch
 
-    return open_model_folder(choices, say, meter)
+    return open_model_folder(choices, texts, say, meter)
 
 
 def _survey(
@@ -142,10 +151,11 @@ def _survey(
     model: ModelFolder | None,
     say: Say,
     meter: Meter | None,
+    corpus: Located | None = None,
 ) -> Findings:
-    if model and (
-        corpus := find_corpus(place, choices, has_weights=model.has_weights, say=say, meter=meter)
-    ):
+    if model and not choices.size:
+        corpus = find_corpus(place, choices, has_weights=model.has_weights, say=say, meter=meter)
+    if model and corpus:
         data = survey_corpus(corpus, choices, model, say)
     else:
         data = survey_examples(place, choices, model, say, meter)

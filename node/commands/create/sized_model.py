@@ -1,16 +1,24 @@
-"""`murmura new --size`: a model directory with a new config, a given tokenizer and no weights."""
+"""`murmura new --size`: a model directory with a new config, a tokenizer and no weights."""
 
 from __future__ import annotations
 
 import json
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.commands.create.architecture import MIXTURE_TYPE, llama_of_size
+from murmura.node.commands.create.choices import DEFAULT_TOKENIZER, Choices
 from murmura.node.commands.create.created_files import store_created
+from murmura.node.commands.create.own_tokenizer import (
+    needs_own_tokenizer,
+    train_tokenizer,
+    vocabulary_for,
+)
 from murmura.node.commands.create.scaling_rules import context_for
 from murmura.node.errors import ConfigError, file_error
+from murmura.protocols.notes import Say, Topic
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.huggingface.hub import download, is_hub_name
 from murmura.swarm.inputs.model_files.folder import CONFIG, TOKENIZER, TOKENIZER_EXTRAS
@@ -24,34 +32,36 @@ _TOKENIZER_FILES: Final = (
 )
 
 
-def create_model(
-    size: int,
-    tokenizer: str,
-    *,
-    context: int = 0,
-    stages: int = 0,
-    experts: int = 0,
-    state_dir: str = "",
-) -> Path:
-    """Return the directory. `tokenizer` is a directory or a Hub model. Raises NodeError."""
+def create_model(choices: Choices, texts: Iterable[str], say: Say) -> Path:
+    """Return the directory. `texts` are read only for a new tokenizer. Raises NodeError."""
+    is_own = needs_own_tokenizer(choices)
+    tokenizer = choices.tokenizer or DEFAULT_TOKENIZER
     try:
-        files = _tokenizer_files(tokenizer)
-        loaded = _loaded(files, MIXTURE_TYPE if experts else "llama")
+        if is_own:
+            say(Topic.MODEL.progress("Training a tokenizer on the data"))
+            files = train_tokenizer(texts, vocabulary_for(choices))
+        else:
+            files = _tokenizer_files(tokenizer)
+        loaded = _loaded(files, MIXTURE_TYPE if choices.moe else "llama")
     except DataError as error:
         raise ConfigError(str(error)) from error
     except OSError as error:
-        raise file_error(error, f"cannot read the tokenizer {tokenizer}") from error
+        failure = "cannot train a tokenizer" if is_own else f"cannot read the tokenizer {tokenizer}"
+        raise file_error(error, failure) from error
     if loaded.eos_token_id is None:
         raise ConfigError(f"the tokenizer {tokenizer} has no EOS token to separate documents")
-    model = llama_of_size(
-        size, tokens=max(loaded.get_vocab().values()) + 1, stages=stages, experts=experts
-    )
+    tokens = max(loaded.get_vocab().values()) + 1
+    model = llama_of_size(choices.size, tokens=tokens, stages=choices.stages, experts=choices.moe)
+    if not choices.tokenizer:
+        used = f"the tokenizer of {tokenizer}, which suits English and code"
+        used = f"a tokenizer of {tokens:,} tokens, trained on the data" if is_own else used
+        say(Topic.MODEL.summary(f"Using {used} (`murmura new PATH --tokenizer NAME` changes it)"))
     config = model.config(
-        context=context or context_for(model.parameters),
+        context=choices.context or context_for(model.parameters),
         bos=loaded.bos_token_id,
         eos=loaded.eos_token_id,
     )
-    return store_created(files | {CONFIG: json.dumps(config, indent=2).encode()}, state_dir)
+    return store_created(files | {CONFIG: json.dumps(config, indent=2).encode()}, choices.state_dir)
 
 
 def _tokenizer_files(place: str) -> dict[str, bytes]:

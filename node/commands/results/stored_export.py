@@ -84,10 +84,10 @@ def _export_finished(
 ) -> dict[str, Any]:
     """Prefer the checkpoints, which convert to any format, to a copy of an earlier export."""
     guard = guard_for(path, collected.run, collected.sha256, needs_final=True)
+    copied = collected if not best and collected.can_stand_for(path, options) else None
     try:
-        return export_runs(
-            path, runs, replace(options, guard=None if best else guard), best=best, final=True
-        )
+        guarded = replace(options, guard=None if best else guard)
+        return export_runs(path, runs, guarded, best=best, final=True, copied=copied)
     except NodeError as error:
         if not collected.has_format_of(path, options):
             hint = f"{collected.path} has this model in another format"
@@ -142,13 +142,15 @@ def export_runs(
     best: bool = False,
     final: bool = False,
     abandoned: bool = False,
+    copied: CollectedModel | None = None,
 ) -> dict[str, Any]:
-    """Export from directories of one run, of which the first is this node's."""
+    """Export from directories of one run, of which the first is this node's.
+
+    Args:
+      copied: is written in place of the last checkpoint.
+    """
     runs = _without_outdated_devices(runs)
     spec = only_run(runs)
-    from murmura.node.stored.exports.best import export_best  # these load torch
-    from murmura.node.stored.exports.checkpoints import export_checkpoints
-
     runs = [run for run in runs if run.run_id == spec.run_id]
     found, undone = _usable_states(runs, step, best=best)
     warnings: list[str] = []
@@ -163,16 +165,30 @@ def export_runs(
         warnings.append(NEWEST_IS_BEST)
         best = False
     if best:
+        from murmura.node.stored.exports.best import export_best  # loads torch
+
         check_options(spec.mode, ["best"])
         retained = {part: c for run in reversed(runs) for part, c in run.best.items()}
         facts = export_best(path, spec, retained, histories, found, options)
         warnings += facts["warnings"]
     else:
-        refused = [item for run in runs for item in run.refused]
-        start = next((run.start for run in runs if run.start), None)
-        facts = export_checkpoints(
-            path, spec, found, step=step, options=options, final=final, refused=refused, start=start
-        )
+        if copied:
+            facts = copied.copy_to(path)
+        else:
+            from murmura.node.stored.exports.checkpoints import export_checkpoints  # loads torch
+
+            refused = [item for run in runs for item in run.refused]
+            start = next((run.start for run in runs if run.start), None)
+            facts = export_checkpoints(
+                path,
+                spec,
+                found,
+                step=step,
+                options=options,
+                final=final,
+                refused=refused,
+                start=start,
+            )
         warnings += facts.get("warnings", ())
         scored = stored_answers(folder, spec, facts["step"])
         overfitting = Overfitting(spec, histories[0].until(facts["step"]), scored)

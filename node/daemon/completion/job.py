@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -32,6 +33,8 @@ from murmura.node.stored.replacing import set_aside
 from murmura.node.stored.run.versions import Version
 from murmura.protocols.divergence import HALTED
 from murmura.protocols.run import RunSpec
+from murmura.swarm.runtime.state.checkpoint import FOLDER
+from murmura.swarm.runtime.state.final import read_final
 from murmura.swarm.training.answers.stored import stored_overfitting
 
 log = logging.getLogger(__name__)
@@ -57,11 +60,14 @@ class Job:
     on_done: Callable[[Participation, int | None], None] = lambda participation, step: None
     """Called when the run has finished and any export is complete, with the result's step if
     that is not the last."""
+    on_saved: Callable[[Path], None] = lambda path: None
+    """Called if the final model is at `export` before it is scored."""
     on_moved: Callable[[Path], None] = lambda path: None
     """Called with the new path of another version's model."""
     stored: str = field(default="", init=False)
     """Describes the checkpoint of a node that has stopped."""
     _is_done: bool = field(default=False, init=False)
+    _is_saved: bool = field(default=False, init=False)
     _failure: NodeError | None = field(default=None, init=False)
     _undelivered: Callable[[], NodeError | None] = field(default=lambda: None, init=False)
 
@@ -96,6 +102,8 @@ class Job:
         """Tell whether the run in this directory has finished, and its result is at `export`."""
         if self.export is None or (step := exported_step(self.export, run)) is None:
             return False
+        if run.has_conversations and (folder / FOLDER).is_dir() and not read_final(folder, run):
+            return False  # the score was interrupted, and may still choose another checkpoint
         return step >= run.training.steps or step == stored_overfitting(folder, run).result_step
 
     def keep_earlier_export(self, run: RunSpec) -> None:
@@ -149,6 +157,7 @@ class Job:
             raise self._failure
         if not self._is_done:
             what = f"{self.export} was written" if self.export else "the run had finished"
+            what = f"{self.export} was scored" if self._is_saved else what
             hint = "; ".join(filter(None, (self.stored, "the same command resumes the run")))
             raise NodeError(f"stopped before {what}", hint)
         if error := self._undelivered():
@@ -203,11 +212,24 @@ class Job:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(cancel_once_queued, nursery.cancel_scope)
             if self.export is not None:
-                (await training_of(participation)).expect_result(self.export)
+                training = await training_of(participation)
+                training.expect_result(self.export)
+                training.before_score = partial(self._save, training, completion, has_queue)
             await completion.wait(partial(self._collect, participation))
             is_complete = not has_queue()
             nursery.cancel_scope.cancel()
         return is_complete
+
+    async def _save(
+        self, training: TrainingService, completion: Completion, has_queue: Callable[[], bool]
+    ) -> None:
+        """Give the user the model before its score. `_collect` repeats an attempt that fails."""
+        if self.export is None or has_queue() or not await completion.is_settled():
+            return
+        with suppress(NodeError):
+            if await training.collect_unscored(self.export):
+                self._is_saved = True
+                self.on_saved(self.export)
 
     async def _collect(self, participation: Participation) -> None:
         self._failure = None

@@ -99,6 +99,14 @@ class Completion:
         await self._ask_members()
         return any(report.working or report.collecting for report in self._reports.values())
 
+    async def is_settled(self) -> bool:
+        """Ask whether this node's final model is the run's, without waiting for any member."""
+        await self._ask_members()
+        phase = self._report().phase
+        may_differ = any(each.finished or each.phase != phase for each in self._reports.values())
+        is_awaited = self.is_amending or self._awaits_redial(trio.current_time())
+        return self._is_active and not (may_differ or is_awaited)
+
     @property
     def is_amending(self) -> bool:
         amendments = self._machine.services.find(Amendments)

@@ -100,6 +100,9 @@ class Brief:
             lines.append("This node stays online until you press Ctrl-C.")
         self.screen.say(*map(complete_hints, lines))
 
+    def report_saved(self, path: Path) -> None:
+        self.screen.say(f"The model is in {_as_typed(path)}. Its score follows.")
+
     def report_move(self, path: Path) -> None:
         self.screen.say(f"The previous version is now in {_as_typed(path)}.")
 

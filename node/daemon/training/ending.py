@@ -68,6 +68,8 @@ class Ending:
         self._has_looked = False
         """The time for rejoining has passed, and the disk has been checked for the result."""
         self._updating = trio.Lock()
+        self._unscored: tuple[tuple[str | None, str], dict[str, Any]] | None = None
+        """The name and the fingerprint of what was exported before the score, and its facts."""
 
     @property
     def sha256(self) -> str:
@@ -135,12 +137,22 @@ class Ending:
             return await self._mode.export(path, options)
         await self.update()
         name = self._name
+        if self._unscored and self.sha256 and not options:
+            written, facts = self._unscored
+            if written == (name, await trio.to_thread.run_sync(fingerprint, path)):
+                return facts
         guard = await trio.to_thread.run_sync(guard_for, path, self._run, self.sha256, needs_final)
         facts = await self._export_guarded(path, options, guard)
         record = self._record
         if record and guard.seen and not record.sha256 and record.name == name == self._name:
             await self._store(replace(record, sha256=guard.seen))
         return facts
+
+    async def note_unscored(self, path: Path, facts: Mapping[str, Any]) -> None:
+        """Remember an export that precedes the score, so that its weights are not written again."""
+        name = self._concluding.final_name() if self._concluding else None
+        written = name, await trio.to_thread.run_sync(fingerprint, path)
+        self._unscored = written, {**facts, "warnings": []}
 
     async def is_collected(self) -> bool:
         """Tell whether the destination still has the final model that this node wrote there."""

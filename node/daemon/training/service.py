@@ -8,7 +8,8 @@ from __future__ import annotations
 import dataclasses
 import gc
 import logging
-from collections.abc import Mapping
+import os
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -67,6 +68,7 @@ from murmura.swarm.inputs.model_files.offline import import_libraries
 from murmura.swarm.mode import (
     Audited,
     ExportRefusedError,
+    ExportsBeforeScore,
     Forceable,
     KeepsModel,
     Mode,
@@ -138,11 +140,14 @@ class TrainingService:
         self._weight_cache = participation.membership.folder / QUANTIZED
         self._discarded = ""
         self._has_predecessor = False
+        self.before_score: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
         self._take_phase(mode, files or files_of(participation, mode.name))
 
     def _take_phase(self, mode: Mode, files: RunFiles) -> None:
         participation = self._participation
         self._mode = mode
+        if isinstance(mode, ExportsBeforeScore):
+            mode.before_score = lambda: self.before_score()
         self._files = files
         self._forecasts = forecasts(participation.run)
         self._has_drained = False
@@ -472,6 +477,15 @@ class TrainingService:
     @property
     def final_sha256(self) -> str:
         return self._ending.sha256
+
+    async def collect_unscored(self, path: Path) -> bool:
+        """Write a sound final model to an unused path, for `collect` to complete. Raises NodeError."""
+        checkpoints = self._participation.checkpoints
+        verdict = self._judge_result(dataclasses.replace(self._live_progress(), finished=True))
+        if verdict.diverged or not checkpoints.enabled or os.path.lexists(path):
+            return False
+        await self._ending.note_unscored(path, await self._export(path, {}, needs_final=True))
+        return True
 
     async def collect(
         self, path: Path, *, may_take_last: bool = True

@@ -5,6 +5,7 @@ Of a divided model, it may be all that the node has, because the other hosts hav
 
 from __future__ import annotations
 
+import os
 import shutil
 import tempfile
 from dataclasses import dataclass
@@ -14,8 +15,9 @@ from typing import Any
 from murmura.node.errors import NodeError, file_error
 from murmura.node.stored.exports.destination import check_destination, exported_step, fingerprint
 from murmura.protocols.run import RunSpec
-from murmura.swarm.inputs.model_files.folder import is_gguf
+from murmura.swarm.inputs.model_files.folder import ADAPTER_CONFIG, is_gguf
 from murmura.swarm.mode_info import ExportOptions
+from murmura.swarm.results.export.facts import describe, export_facts
 from murmura.swarm.runtime.state.inventory import StoredRun
 from murmura.swarm.runtime.state.start import PARAMETERS_SUFFIX
 
@@ -46,10 +48,13 @@ class CollectedModel:
         is_converted = is_other_form or options.dtype or path.suffix == PARAMETERS_SUFFIX
         return not is_converted and is_gguf(path) == is_gguf(self.path)
 
+    def can_stand_for(self, path: Path, options: ExportOptions) -> bool:
+        """Tell whether a new export would equal it: adapters that name their base on the Hub."""
+        is_portable = self.run.model.published and (self.path / ADAPTER_CONFIG).exists()
+        return bool(is_portable) and self.has_format_of(path, options) and not os.path.lexists(path)
+
     def copy_to(self, path: Path) -> dict[str, Any]:
         """Return the facts of `write_export`. Raises NodeError."""
-        from murmura.swarm.results.export.writing import describe, export_facts  # loads torch
-
         check_destination(path, self.run)
         try:
             if path.is_dir() and any(path.iterdir()):

@@ -15,7 +15,7 @@ from murmura.node.errors import ConfigError, file_error
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.limits import cap_library_threads
 from murmura.node.modes import info_of
-from murmura.node.stored.forecast.memory import mapping_layers, too_large_part
+from murmura.node.stored.forecast.memory import mapping_layers, room_for_activations, too_large_part
 from murmura.node.stored.run.outline import with_outline
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.data.errors import DataError
@@ -69,7 +69,9 @@ def measure_mode(run: RunSpec, config: NodeConfig, seconds: float) -> Iterator[M
     info = info_of(run.mode)
     module, _, name = info.measure.partition(":")
     measure = cast("Measure", getattr(importlib.import_module(module), name))
-    wanted = {"device": config.device} if info.takes_device else {}
+    wanted: dict[str, object] = {"device": config.device} if info.takes_device else {}
+    if info.takes_devices:  # a whole model, which trains as it would in this node
+        wanted |= {"spare_bytes": room_for_activations(run, config), "speedups": config.speedups}
     try:
         with (
             with_outline(run, uses_token=config.may_use_hub_token or not config.join) as local,

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
-from typing import Final
 
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
@@ -13,8 +11,7 @@ from murmura.node.modes import info_of
 from murmura.node.stored.forecast.bench import TooLargeError, measure_mode
 from murmura.node.stored.forecast.hardware import SampleRate
 from murmura.protocols.run import RunSpec
-
-_OVERHEAD_SHARE_MAX: Final = 0.99
+from murmura.swarm.runtime.measuring import Measured
 
 
 def measure_speed(
@@ -24,43 +21,29 @@ def measure_speed(
 
     Raises ConfigError if the first run cannot be measured.
     """
-    rates, left_out = _measure_modes(runs, config, seconds / 2)
+    measured, left_out = _measure_modes(runs, config, seconds / 2)
+    values = {mode: tuple(part.value for part in parts) for mode, parts in measured.items()}
+    rates = _as_sample_rates(runs, values)
     run = runs[0]
     if not info_of(run.mode).shares_work(run):
         return SampleRate(max(map(_whole_rate, rates.values())), rates), left_out
-    # Members divide the batch, so the cost of a smaller one matters too.
-    training = replace(run.training, batch=max(1, run.training.batch // 4))
-    (small,) = measure_mode(replace(run, training=training), config, seconds / 4)
-    rate = _whole_rate(rates[run.mode])
-    share = overhead_share((training.batch, small.value), (run.training.batch, rate))
-    return SampleRate(rate, rates, share), left_out
-
-
-def overhead_share(small: tuple[int, float], full: tuple[int, float]) -> float:
-    """Fit the fixed share of a full step's time to two pairs of batch size and samples per second.
-
-    Noise cannot make the overhead negative, or samples free.
-    """
-    (few, few_s), (batch, step_s) = ((size, size / rate) for size, rate in (small, full))
-    if batch <= few:
-        return 0.0
-    sample_s = (step_s - few_s) / (batch - few)
-    return min(_OVERHEAD_SHARE_MAX, max(0.0, 1 - batch * sample_s / step_s))
+    (whole,) = measured[run.mode]
+    return SampleRate(whole.value, rates, whole.overhead_share), left_out
 
 
 def _measure_modes(
     runs: Sequence[RunSpec], config: NodeConfig, seconds: float
-) -> tuple[dict[str, tuple[float, ...]], list[str]]:
+) -> tuple[dict[str, tuple[Measured, ...]], list[str]]:
     """Return each part's speed by mode, and why modes are left out. The first mode must fit."""
     cap_library_threads(config.compute_threads)
     rates = {}
     left_out = []
-    measured: dict[str, tuple[float, ...]] = {}
+    measured: dict[str, tuple[Measured, ...]] = {}
     for run in runs:
         how = info_of(run.mode).measure
         try:
             if how not in measured:
-                measured[how] = tuple(found.value for found in measure_mode(run, config, seconds))
+                measured[how] = tuple(measure_mode(run, config, seconds))
             rates[run.mode] = measured[how]
         except TooLargeError as error:
             if run is runs[0]:
@@ -70,7 +53,7 @@ def _measure_modes(
             if run is runs[0]:
                 raise
             left_out.append(f"{run.mode}: {error}")
-    return _as_sample_rates(runs, rates), left_out
+    return rates, left_out
 
 
 def _as_sample_rates(

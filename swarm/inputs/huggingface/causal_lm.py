@@ -20,6 +20,7 @@ from murmura.swarm.inputs.huggingface.gpu_layers import adapt_layers
 from murmura.swarm.inputs.huggingface.loss import row_sums, token_losses
 from murmura.swarm.inputs.huggingface.meta import meta_parameters
 from murmura.swarm.inputs.huggingface.mixture import Balance, with_loss
+from murmura.swarm.inputs.huggingface.norms import fuse_norms
 from murmura.swarm.inputs.huggingface.packing import can_pack
 from murmura.swarm.inputs.huggingface.recomputation import recomputing
 from murmura.swarm.inputs.huggingface.stored import StoredTensors
@@ -98,6 +99,8 @@ class CausalLm(StageModule):
         self.is_fused = True
         if hasattr(self.network, "peft_config"):
             fuse_adapters(self.network)
+        if device_of(self).type == "cpu":  # a GPU tests its kernel first
+            fuse_norms(self.network)
 
     def adapt_to_gpu(self, may_round: Callable[[], bool]) -> None:
         if device_of(self).type != "cpu":

@@ -8,7 +8,8 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from murmura.swarm.runtime.hosting.device import autocast_dtype, is_large
+from murmura.swarm.inputs.huggingface.norms import narrowed
+from murmura.swarm.runtime.hosting.device import is_large
 
 
 def fuse_adapters(network: nn.Module) -> None:
@@ -24,7 +25,7 @@ def _adapted(layer: Any, x: Tensor) -> Tensor:
     if layer.disable_adapters or layer.merged:
         return type(layer).forward(layer, x)  # type: ignore[no-any-return]
     (name,) = layer.active_adapters
-    rows = x.reshape(-1, x.size(-1)).to(autocast_dtype(x.device) or x.dtype)
+    rows = narrowed(x.reshape(-1, x.size(-1)))
     if rows.requires_grad and is_large(rows):
         rows, narrow = _Branch.apply(rows, layer.lora_A[name].weight.to(rows.dtype))  # type: ignore[no-untyped-call]
         y: Tensor = layer.base_layer(rows)

@@ -17,6 +17,7 @@ from torch.utils.checkpoint import checkpoint
 from murmura.swarm.inputs.huggingface import gpu_trials
 from murmura.swarm.inputs.huggingface.experts import batch_experts
 from murmura.swarm.inputs.huggingface.frozen import FrozenWeight, operand
+from murmura.swarm.inputs.huggingface.norms import fuse_norms, is_usual, layer_norms, narrowed
 from murmura.swarm.runtime.hosting.device import (
     autocast_dtype,
     device_of,
@@ -25,20 +26,6 @@ from murmura.swarm.runtime.hosting.device import (
 )
 from murmura.swarm.runtime.hosting.scaled_rows import ROWS_MAX, float16_linear
 
-FUSED_FAMILIES: Final = (
-    "Granite",
-    "GraniteMoe",
-    "GptOss",
-    "Llama",
-    "Mistral",
-    "Mixtral",
-    "Phi3",
-    "Qwen2",
-    "Qwen3",
-    "Qwen3Moe",
-    "SmolLM3",
-)
-"""Their norms, feed-forward blocks and rotary embeddings are tested to be the usual ones."""
 _SCALED_WORK_MIN: Final = 2e8
 """A product of fewer multiplications is done in float32 before its rows would be scaled."""
 _CONVERSION_ROWS: Final = 64
@@ -99,27 +86,14 @@ def _repays_scaling(x: Tensor, weight: Tensor) -> bool:
 
 def _fuse_layers(network: Any) -> None:
     """Trained layers are left to `torch.compile`."""
-    layers = [module for name, module in network.named_modules() if ".layers." in name]
-    norms = [each for each in layers if _is_usual(each, "RMSNorm")]
-    if any(norm.weight.requires_grad for norm in norms):
+    if any(norm.weight.requires_grad for norm in layer_norms(network)):
         return
-    for norm in norms:
-        norm.forward = partial(_normalized, norm)
+    fuse_norms(network)
     for module in network.modules():
-        if _is_usual(module, "RotaryEmbedding"):
-            module.register_forward_hook(lambda _, __, waves: tuple(map(_narrowed, waves)))
-        elif _is_usual(module, "MLP") and hasattr(module, "gate_proj"):
+        if is_usual(module, "RotaryEmbedding"):
+            module.register_forward_hook(lambda _, __, waves: tuple(map(narrowed, waves)))
+        elif is_usual(module, "MLP") and hasattr(module, "gate_proj"):
             module.forward = partial(_gated, module)
-
-
-def _is_usual(module: nn.Module, kind: str) -> bool:
-    return type(module).__name__.removesuffix(kind) in FUSED_FAMILIES
-
-
-def _normalized(norm: Any, x: Tensor) -> Tensor:
-    with torch.autocast(x.device.type, enabled=False):  # the kernel sums in float32 by itself
-        y = F.rms_norm(x, norm.weight.shape, norm.weight.to(x.dtype), norm.variance_epsilon)
-    return _narrowed(y)
 
 
 def _gated(mlp: Any, x: Tensor) -> Tensor:
@@ -135,8 +109,3 @@ def _gated(mlp: Any, x: Tensor) -> Tensor:
         hidden = gate(*inputs)
     y: Tensor = mlp.down_proj(hidden)
     return y
-
-
-def _narrowed(x: Tensor) -> Tensor:
-    """Convert once what each of the following products would convert."""
-    return x.to(autocast_dtype(x.device) or x.dtype)

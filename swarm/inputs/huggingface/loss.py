@@ -126,7 +126,8 @@ def _forward(module: Any, x: Tensor, predicts: Tensor, objective: Objective) -> 
         mask = send((x != PADDING).long(), device)
         return token_losses(module, predicts, *objective, input_ids=tokens, attention_mask=mask)
     is_balanced = module.balance is not None and torch.is_grad_enabled()
-    pack = Pack(tokens, predicts, device, x != PADDING if is_balanced else None)
+    counted = x != PADDING if is_balanced else None
+    pack = Pack(tokens, predicts, device, counted, is_fused=module.is_fused)
     inputs: dict[str, Any] = {
         "input_ids": pack.tokens,
         "position_ids": pack.positions,

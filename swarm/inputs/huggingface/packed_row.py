@@ -73,7 +73,8 @@ class PackedRow:
         self._is_first_use[1:, :prefix] = False
         self._pack = None
         if can_pack(module.network.config, len(positions)):
-            self._pack = Pack(self._places, positions == lengths - 1, self._device)
+            is_last = positions == lengths - 1
+            self._pack = Pack(self._places, is_last, self._device, is_fused=module.is_fused)
 
     def activations(self, module: Any, x: Tensor) -> Tensor:
         """Return the next stage's input (1, L, C)."""

@@ -2,8 +2,8 @@
 
 All layers but attention treat tokens independently, so they can run on the packed row. Attention
 runs on each example separately on a CPU, and on the padded batch on a GPU, where a call costs more
-than the padding. Large batches are padded in groups of similar length. The
-result equals that of the padded batch.
+than the padding. Large batches are padded in groups of similar length. A CPU attends within a
+short row at once, under a mask. The result equals that of the padded batch.
 """
 
 from __future__ import annotations
@@ -40,6 +40,8 @@ PACKED_TYPES: Final = frozenset(
 """Architectures that are tested to mix tokens in plain causal attention only."""
 _FIXED_ROPE: Final = ("default", "linear", "llama3", "yarn")
 """Other kinds of rotary embedding depend on the length of the batch."""
+_MASKED_TOKENS_MAX: Final = 192
+"""In a longer row, the masked scores cost more than a call for each example."""
 
 
 def can_pack(config: Any, length: int) -> bool:
@@ -119,10 +121,17 @@ class Pack:
       predicts: (B, T), on the host: the positions whose output is needed. Later tokens are omitted.
       device: the model's.
       counted: (B, T), on the host: further positions to keep.
+      is_fused: the rounding may depend on the row's length.
     """
 
     def __init__(
-        self, tokens: Tensor, predicts: Tensor, device: torch.device, counted: Tensor | None = None
+        self,
+        tokens: Tensor,
+        predicts: Tensor,
+        device: torch.device,
+        counted: Tensor | None = None,
+        *,
+        is_fused: bool = False,
     ) -> None:
         positions = torch.arange(tokens.size(1)).expand_as(tokens)
         lengths = (positions * (predicts if counted is None else predicts | counted)).amax(
@@ -138,6 +147,15 @@ class Pack:
         self.predicts = predicts[kept][None]
         self.padding = None if device.type == "cpu" else Padding(kept, self._prefix, device)
         self._kept = kept
+        is_short = sum(self._sizes) <= _MASKED_TOKENS_MAX
+        self.is_masked = is_fused and is_short and self.padding is None
+
+    @functools.cached_property
+    def mask(self) -> Tensor:
+        """What is added to the scores of the packed row, (tokens, tokens)."""
+        parts = torch.repeat_interleave(torch.tensor(self._sizes))
+        is_visible = ((parts[:, None] == parts) | (parts == 0)).tril()
+        return torch.where(is_visible, 0.0, -torch.inf)
 
     @functools.cached_property
     def by_length(self) -> Padding:
@@ -193,6 +211,23 @@ def _attend(
         return padding.pack(
             *(sdpa(module, q, k, v, None, **options)[0] for q, k, v in groups)
         ), None
+    if pack.is_masked and not options.get("dropout"):
+        return _attend_masked(query, key, value, pack.mask, options.get("scaling")), None
     examples = zip(*map(pack.examples, (query, key, value)), strict=True)
     outputs = [sdpa(module, q, k, v, None, **options)[0] for q, k, v in examples]
     return pack.join(outputs), None
+
+
+def _attend_masked(
+    query: Tensor, key: Tensor, value: Tensor, mask: Tensor, scaling: float | None
+) -> Tensor:
+    """Map (1, heads, tokens, width) to (1, tokens, heads, width), in at least float32."""
+    _, heads, tokens, width = query.shape
+    dtype = torch.promote_types(query.dtype, torch.float32)
+    queries, keys, values = (each.squeeze(0).to(dtype) for each in (query, key, value))
+    masks = mask.to(dtype).repeat(heads // len(keys), 1)
+    queries = queries.reshape(len(keys), -1, width)  # the heads that share a key, as more rows
+    with torch.autocast("cpu", enabled=False):
+        scores = torch.baddbmm(masks, queries, keys.mT, alpha=scaling or width**-0.5)
+        attended = scores.softmax(dim=2) @ values
+    return attended.view(1, heads, tokens, -1).transpose(1, 2).to(value.dtype)

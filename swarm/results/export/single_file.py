@@ -16,7 +16,7 @@ from torch import Tensor, nn
 
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import LayeredModelSpec
-from murmura.protocols.schema import SchemaError, decode, encode
+from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.inputs.data.sequences import END_OF_FILE
 from murmura.swarm.inputs.inference.text_model import TEMPERATURE, TextModel
 from murmura.swarm.inputs.kinds.models.registry import build_stage, model_kind
@@ -31,16 +31,6 @@ _METADATA: Final = "murmura"
 
 class ExportError(Exception):
     """The file is not a Murmura export, or the parameters do not form a whole model."""
-
-
-def describe(run: RunSpec, step: int) -> dict[str, Any]:
-    """Return the metadata of every export, from which the model can be built without the run."""
-    return {
-        "model": encode(run.model),
-        "run": run.name,
-        "run_id": str(run.run_id),
-        "step": min(step, run.training.steps),  # retries of the final round count past the end
-    }
 
 
 def check_stages(run: RunSpec, parameters: Mapping[str, Tensor]) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from torch import Tensor
 
@@ -15,25 +15,11 @@ from murmura.protocols.schema import encode
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.model_files.folder import is_gguf
 from murmura.swarm.mode_info import EXPORT_DTYPES, ExportOptions, Merge
+from murmura.swarm.results.export.facts import describe, export_facts
 from murmura.swarm.results.export.identity import checked
-from murmura.swarm.results.export.single_file import describe, write_tensors
+from murmura.swarm.results.export.single_file import write_tensors
 from murmura.swarm.results.export.stored_model import StoredModel
 from murmura.swarm.runtime.state.start import PARAMETERS_SUFFIX
-
-__all__ = ["describe", "export_facts", "save_model", "write_export"]
-
-_OPTIONAL_FACTS: Final = (
-    "validation_loss",
-    "models",
-    "moe",
-    "trunks",
-    "expert_steps_min",
-    "expert_steps_max",
-    "experts",
-    "expert",
-    "unchecked_steps",
-)
-"""Facts of some exports. They are None where they do not apply."""
 
 
 def write_export(
@@ -51,12 +37,6 @@ def write_export(
     about = describe(run, model.step) | dict(model.about)
     size = save_model(path, run, parameters, about, merge=options.merge, dtype=options.dtype)
     return export_facts(path, about, size)
-
-
-def export_facts(path: Path, about: Mapping[str, Any], size: int) -> dict[str, Any]:
-    """Complete the facts of `describe` and of a mode, so that all exports have the same keys."""
-    absent = {key: None for key in _OPTIONAL_FACTS if key not in about}
-    return {"path": str(path), **about, **absent, "bytes": size}
 
 
 def save_model(

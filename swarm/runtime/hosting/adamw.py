@@ -22,6 +22,8 @@ class FlatAdamW:
         self._decayed_elements = decayed_elements
         self.exp_avg = zeros_like(parameters)
         self.exp_avg_sq = zeros_like(parameters)
+        self.is_fused = not parameters.is_cpu
+        """Use torch's single kernel, whose rounding depends on the machine."""
 
     def vectors(self) -> Mapping[str, Tensor]:
         return {"exp_avg": self.exp_avg, "exp_avg_sq": self.exp_avg_sq}
@@ -32,21 +34,19 @@ class FlatAdamW:
     @torch.no_grad()
     def apply(self, gradient: Tensor, *, rate: float, step: int) -> None:
         vectors = (self._parameters, gradient, self.exp_avg, self.exp_avg_sq)
-        if not gradient.is_cpu:
-            self._apply_fused(vectors, rate, step)
-            return
-        for span in spans(len(gradient)):
-            decayed = self._decayed_elements - span.start
-            adamw_step(
-                self._spec, *(v[span] for v in vectors), decayed=decayed, rate=rate, step=step
-            )
+        size = None if gradient.is_cpu else len(gradient)
+        for span in spans(len(gradient), size):
+            parts = [vector[span] for vector in vectors]
+            decayed = max(0, self._decayed_elements - span.start)
+            if self.is_fused:
+                self._apply_fused(parts, decayed, rate, step)
+            else:
+                adamw_step(self._spec, *parts, decayed=decayed, rate=rate, step=step)
 
-    def _apply_fused(self, vectors: Sequence[Tensor], rate: float, step: int) -> None:
-        """Use torch's single kernel. No other peer needs the same bits as a GPU's own model."""
+    def _apply_fused(self, vectors: Sequence[Tensor], split: int, rate: float, step: int) -> None:
         from torch.optim.adamw import adamw
 
         spec = self._spec
-        split = self._decayed_elements
         for span, decay in ((slice(0, split), spec.weight_decay), (slice(split, None), 0.0)):
             parameters, *others = ([vector[span]] for vector in vectors)
             if len(parameters[0]):

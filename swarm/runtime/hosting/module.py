@@ -26,7 +26,7 @@ from murmura.swarm.runtime.hosting.errors import NonFiniteError
 from murmura.swarm.runtime.hosting.finite import largest, largest_of, require_finite
 from murmura.swarm.runtime.hosting.flat import FlatLayout, zeros_like
 from murmura.swarm.runtime.hosting.muon import FlatMuon
-from murmura.swarm.runtime.hosting.optimizers import MakeOptimizer, optimizer_of
+from murmura.swarm.runtime.hosting.optimizers import FlatAdamW, MakeOptimizer, optimizer_of
 from murmura.swarm.runtime.hosting.progress import advance, watch_layers
 
 PARAMETERS: Final = "parameters"
@@ -106,6 +106,11 @@ class HostedModule:
     def scratch(self) -> Tensor:
         """A vector (n,) for the caller's own use, allocated on demand."""
         return torch.empty_like(self._computed)
+
+    def fuse_optimizer(self) -> None:
+        """Take faster steps, for parameters whose bits no other peer has to reproduce."""
+        if isinstance(self._optimizer, FlatAdamW):
+            self._optimizer.is_fused = True
 
     # --- the gradient ---
 

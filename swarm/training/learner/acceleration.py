@@ -65,6 +65,7 @@ class Acceleration:
         self._parts: list[nn.Module] = []
         if isinstance(module, StageModule):
             if wanted.fused:
+                hosted.fuse_optimizer()
                 module.fuse()
                 module.adapt_to_gpu(self._evaluates_in_float16)
                 if not self._cpu_bfloat16:

@@ -124,8 +124,8 @@ class Task(Protocol):
         """Return the run's model with initial weights that depend on the seed alone."""
         ...
 
-    def prepare(self, module: nn.Module) -> None:
-        """In a run that rehearses, do the work that would otherwise distort the first step's time."""
+    def prepare(self, module: nn.Module | None) -> None:
+        """See `WholeLoss.prepare`."""
 
     def batches(self, part: int, *, salt: bytes) -> Batches:
         """Return the batches of one partition. `salt` gives each peer that shares it its own order."""
@@ -228,7 +228,7 @@ class ClassificationTask:
                 )
         return kind.build_classifier(self.sample_shape, seed)
 
-    def prepare(self, module: nn.Module) -> None:
+    def prepare(self, module: nn.Module | None) -> None:
         pass
 
     def batches(self, part: int, *, salt: bytes) -> Batches:
@@ -357,7 +357,7 @@ class TextTask:
             return model_kind(self._spec).build_lean(seed)
         return build_stage(self._spec, 1, 0, seed)
 
-    def prepare(self, module: nn.Module) -> None:
+    def prepare(self, module: nn.Module | None) -> None:
         self._loss.prepare(module)
 
     def share_loss(self, other: TextTask) -> None:

@@ -29,8 +29,8 @@ class TrainingRows(Protocol):
 class WholeLoss(Protocol):
     """The loss of a model that is not split."""
 
-    def prepare(self, module: nn.Module) -> None:
-        """Compute in advance what does not change during training."""
+    def prepare(self, module: nn.Module | None) -> None:
+        """Compute what would not fit beside a gradient. Without a module, invent it for a benchmark."""
 
     def attach(
         self, x: Tensor, y: Tensor, positions: Sequence[int], salt: bytes
@@ -47,7 +47,7 @@ class RowLoss:
 
     losses: Callable[[nn.Module, Tensor, Tensor], Tensor]
 
-    def prepare(self, module: nn.Module) -> None:
+    def prepare(self, module: nn.Module | None) -> None:
         pass
 
     def attach(

@@ -34,6 +34,11 @@ def soft_labels_of(logits: Tensor) -> Tensor:
     return torch.stack((tokens.float(), top.exp(), shares), dim=1)
 
 
+def blank_labels(count: int) -> Tensor:
+    """Return soft labels that teach nothing, at the cost of real ones."""
+    return torch.zeros(count, 3, _TOKENS)
+
+
 def divergence(logits: Tensor, labels: Tensor) -> Tensor:
     """Return the loss (N,) of logits (N, vocabulary) for soft labels (N, 3, K)."""
     tokens, wanted, shares = labels.unbind(dim=1)

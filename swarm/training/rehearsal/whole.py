@@ -7,10 +7,8 @@ with its index. The loss moves it to a row of its own.
 
 from __future__ import annotations
 
-import logging
-import time
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING, Final, cast
 
 import torch
 import torch.nn.functional as F
@@ -23,14 +21,15 @@ from murmura.swarm.inputs.data.sequences import IGNORED, PADDING
 from murmura.swarm.inputs.huggingface.loss import example_losses
 from murmura.swarm.inputs.huggingface.untuned import Untuned, in_float32
 from murmura.swarm.runtime.hosting.device import send
-from murmura.swarm.training.rehearsal.divergence import mixed_losses, soft_labels
+from murmura.swarm.training.rehearsal.divergence import blank_labels, mixed_losses, soft_labels
 from murmura.swarm.training.rehearsal.rows import rehearsed_rows, turn_at
 
-log = logging.getLogger(__name__)
+if TYPE_CHECKING:
+    from murmura.swarm.inputs.huggingface.causal_lm import CausalLm
 
 _FIRST_MARK: Final = IGNORED - 1
 """Marks count down from here."""
-_TOKENS_AT_ONCE: Final = 1024
+_TOKENS_AT_ONCE: Final = 512
 
 
 class Rehearsal:
@@ -45,20 +44,27 @@ class Rehearsal:
             torch.frombuffer(buffer, dtype=torch.int32).view(batch.spec.shape)
             for buffer in (batch.inputs, batch.targets)
         )
-        self._labels: Sequence[Tensor] = ()
+        self._counts: list[int] = (self._y[:, 1:] >= 0).sum(dim=1).tolist()
+        self._block_rows = max(1, _TOKENS_AT_ONCE // self._spec.context)
+        self._labels: dict[int, Tensor] = {}
 
-    def prepare(self, module: nn.Module) -> None:
-        """Compute the labels, once. They do not depend on how far the module is trained."""
-        if self._labels:
+    def prepare(self, module: nn.Module | None) -> None:
+        """Compute all labels now if that takes a copy of the base model. Others wait for their use."""
+        if module is None:
+            self._labels = dict(enumerate(map(blank_labels, self._counts)))
+        elif cast("CausalLm", module).load_untuned is not None:
+            self._label(module, range(len(self._x)))
+
+    def _label(self, module: nn.Module, wanted: Iterable[int]) -> None:
+        """Labels depend neither on the training so far nor, as blocks are fixed, on their order of use."""
+        rows = self._block_rows
+        if not (starts := {index - index % rows for index in wanted if index not in self._labels}):
             return
-        began_s = time.monotonic()
-        rows = max(1, _TOKENS_AT_ONCE // self._spec.context)
-        parts = zip(torch.split(self._x, rows), torch.split(self._y, rows), strict=True)
         with Untuned(module).model() as base, in_float32(module):
-            labels = torch.cat([soft_labels(base, x, y) for x, y in parts])
-        self._labels = torch.split(labels, (self._y[:, 1:] >= 0).sum(dim=1).tolist())
-        took_s = time.monotonic() - began_s
-        log.info("rehearsal prepared: conversations=%d seconds=%.1f", len(self._x), took_s)
+            for start in sorted(starts):
+                block = slice(start, start + rows)
+                labels = soft_labels(base, self._x[block], self._y[block])
+                self._labels.update(enumerate(torch.split(labels, self._counts[block]), start))
 
     def attach(
         self, x: Tensor, y: Tensor, positions: Sequence[int], salt: bytes
@@ -87,7 +93,7 @@ class Rehearsal:
         x, y = x[:, :length], y[:, :length]
         if not chosen:
             return example_losses(module, x, y)
-        self.prepare(module)
+        self._label(module, chosen)
         soft = torch.cat([self._labels[index] for index in chosen])
         taught = len(marks)
         losses = mixed_losses(self._spec, module, x, y, soft, taught=taught)

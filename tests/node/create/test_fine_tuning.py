@@ -16,7 +16,8 @@ from murmura.node.errors import ConfigError
 from murmura.protocols.run import HuggingFaceSpec, run_from_plain
 from murmura.protocols.run.model import LoraSpec
 from murmura.swarm.inputs.huggingface.text_model import open_folder
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from testkit.node.create.findings import findings
 from testkit.swarm.data.corpus.runs import new, write_rows
 from testkit.swarm.export.models import trained

@@ -16,7 +16,7 @@ from murmura.node.stored.forecast import measuring
 from murmura.node.stored.forecast.hardware import SampleRate
 from murmura.protocols.run import run_from_plain
 from murmura.protocols.schema import SchemaError
-from murmura.swarm.runtime.measuring import Measured
+from murmura.swarm.runtime.measuring import Measured, overhead_share
 from testkit.node.create.findings import findings
 from testkit.swarm.data.corpus.runs import new
 
@@ -59,7 +59,7 @@ def test_a_file_states_its_length_once(text, key):
 
 @pytest.mark.parametrize("small", [(2, 0.1), (2, 4.0), (2, 100.0), (8, 7.0)])
 def test_noisy_measurements_give_a_usable_cost(small):
-    rate = SampleRate(8.0, overhead_share=measuring.overhead_share(small, (8, 8.0)))
+    rate = SampleRate(8.0, overhead_share=overhead_share(small, (8, 8.0)))
     machine = rate.speed(draft_run(Choices(name="t", batch=8), findings()).run(), 1e6)
     assert machine.sample_s > 0 <= machine.overhead_s
     assert machine.overhead_s + 8 * machine.sample_s == pytest.approx(1.0)
@@ -73,9 +73,8 @@ def test_the_forecast_says_how_many_machines_help(
     text, tmp_path, monkeypatch, capsys, tokens, nodes, advice
 ):
     def measure(run, config, seconds):
-        yield Measured(
-            "whole model", 500 * run.training.batch / (1 + run.training.batch), "samples/s"
-        )
+        batch = run.training.batch
+        yield Measured("whole model", 500 * batch / (1 + batch), "samples/s", 1 / (1 + batch))
 
     monkeypatch.setattr(measuring, "measure_mode", measure)
     monkeypatch.setattr(measuring, "cap_library_threads", lambda threads: None)

@@ -10,6 +10,7 @@ from murmura.node.stored.run_file.reading import check_node_options
 from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.timing import best_method, round_bytes
 from murmura.swarm.mode_info import NodeOptions
+from murmura.swarm.runtime.measuring import Measured
 from murmura.swarm.runtime.planning.estimates import MemberSpeed
 from murmura.swarm.whole_model.forecast import trained_numbers
 from testkit.attacks.small_run import small_run, write_text
@@ -37,7 +38,7 @@ def test_the_warning_names_why_sharing_does_not_pay(tmp_path, monkeypatch, token
 
 def test_plan_suggests_the_method_that_new_chooses(tmp_path, monkeypatch):
     run = parsed(new_file(write_text(tmp_path / "t.txt"), {}, tokens=50_000_000))
-    monkeypatch.setattr(measuring, "measure_mode", lambda *_: [SimpleNamespace(value=20.0)])
+    monkeypatch.setattr(measuring, "measure_mode", lambda *_: [Measured("model", 20.0, "")])
     monkeypatch.setattr(comparison, "in_other_modes", lambda run, nodes: [run])
     monkeypatch.setattr(measuring, "cap_library_threads", lambda _: None)
     config, suggested = SimpleNamespace(compute_threads=1, checkpoints_kept=3), []

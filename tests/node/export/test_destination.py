@@ -8,7 +8,8 @@ import torch
 
 from murmura.node.errors import NodeError
 from murmura.node.stored.exports.destination import check_destination, exported_run
-from murmura.swarm.results.export.single_file import describe, write_tensors
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.single_file import write_tensors
 from testkit.swarm.tiny import tiny_run
 
 RUN = tiny_run()

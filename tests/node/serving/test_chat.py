@@ -14,7 +14,8 @@ from murmura.swarm.inputs.huggingface.language_model import renderer_of, templat
 from murmura.swarm.inputs.inference.model import ContextError
 from murmura.swarm.inputs.inference.sampling import Sampling
 from murmura.swarm.inputs.inference.source import Source
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from testkit.swarm.data.legacy.runs import turns_of
 from testkit.swarm.export.gguf.exports import tuned
 from testkit.swarm.export.models import load

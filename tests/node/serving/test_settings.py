@@ -8,7 +8,8 @@ from murmura.node.http.completions.requests import chat_request, text_request
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.inputs.huggingface.language_model import CachedSession, sampling_of
 from murmura.swarm.inputs.inference.model import RequestError
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from testkit.node.serving.server import opened
 from testkit.swarm.export.gguf.exports import tuned
 from testkit.swarm.export.models import load

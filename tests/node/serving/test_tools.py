@@ -6,7 +6,8 @@ import pytest
 
 from murmura.node.commands.cli.conversation import Conversation
 from murmura.swarm.inputs.inference.sampling import Sampling
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from testkit.node.serving.server import opened, served
 from testkit.swarm.export.gguf.exports import tuned
 from testkit.swarm.huggingface.families import write_family

@@ -8,7 +8,8 @@ from murmura.node.commands.cli.entry import run as murmura
 from murmura.node.commands.results.stages import Stages
 from murmura.node.http.completions.choices import choices_of
 from murmura.node.http.completions.requests import chat_request
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from testkit.node.serving.server import opened
 from testkit.swarm.data.corpus.runs import faq, moods, new, write_rows
 from testkit.swarm.export.models import perturbed, trained

@@ -113,6 +113,7 @@ def command(
     stays = stay or effective.config.follow
     brief = Brief(screen=screen, greets=not is_restart, export=job.export, stays=stays)
     job.on_done = brief.conclude
+    job.on_saved = brief.report_saved
     launcher.launch(
         effective, new_epoch=False, job=job if output or not stays else None, brief=brief
     )

@@ -19,7 +19,7 @@ from murmura.node.commands.cli.options import (
     confirming,
     dataset_options,
 )
-from murmura.node.commands.create.choices import DEFAULT_TOKENIZER, Choices
+from murmura.node.commands.create.choices import DEFAULT_TOKENIZER, NEW_TOKENIZER, Choices
 from murmura.node.commands.create.conflicts import ConflictError
 from murmura.node.commands.create.hub import say_on_stderr
 from murmura.protocols.run.traits import Feature, modes_with
@@ -142,8 +142,9 @@ from murmura.swarm.runtime.planning.tables import MEMBERS_MAX
 @click.option(
     "--tokenizer",
     metavar="NAME",
-    help="Tokenizer for --size: a save_pretrained directory or a Hugging Face Hub model."
-    f" [default: {DEFAULT_TOKENIZER}]",
+    help="Tokenizer for --size: a save_pretrained directory, a Hugging Face Hub model, or"
+    f" `{NEW_TOKENIZER}` to train one on the data. [default: {DEFAULT_TOKENIZER};"
+    f" `{NEW_TOKENIZER}` if its embedding would be most of the model]",
 )
 @click.option(
     "--mode",

@@ -181,6 +181,7 @@ def command(
         details=report,
     )
     job.on_done = brief.conclude
+    job.on_saved = brief.report_saved
     job.on_moved = brief.report_move
     launcher.launch(effective, new_epoch=False, job=job, brief=brief)
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import functools
 import tempfile
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
@@ -22,6 +24,7 @@ from murmura.swarm.inputs.data.shards.extraction import read_parts
 from murmura.swarm.inputs.data.shards.hub import HubDataset
 from murmura.swarm.inputs.data.shards.mixture import allotted_rows
 from murmura.swarm.inputs.data.shards.opening import encode_documents, tokens_digest
+from murmura.swarm.inputs.data.shards.readers import SEPARATOR
 from murmura.swarm.inputs.data.shards.sampling import Sample
 from murmura.swarm.inputs.data.shards.selection import Choice
 from murmura.swarm.inputs.data.shards.store import Sources, Store, UnreadableShardError
@@ -30,6 +33,8 @@ from murmura.swarm.inputs.hub.client import HubClient, Meter
 _PARTS: Final = 32
 _PART_BYTES: Final = 16 << 10
 """What is tokenized of each sampled shard."""
+_TEXT_PART_BYTES: Final = 128 << 10
+"""What a new tokenizer learns from."""
 _FILL: Final = 0.97
 """Slightly fewer rows are allotted than the estimate would fill, so that nearly all are full."""
 _LARGE_SHARD_BYTES: Final = 256 << 20
@@ -56,6 +61,13 @@ class Downloads:
     folder: Path
     keep: Callable[[Sequence[Path]], None]
     """Replaces the directory's files with copies of these."""
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    column: str
+    encoding: CodePage = ""
+    downloads: Downloads | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,6 +108,7 @@ def locate_shards(
     except OSError as error:
         raise DataError(f"cannot read {error.filename}: {error.strerror}") from error
 
+    @functools.cache
     def listed() -> tuple[NamedFile, ...]:
         choice.note_copies(paths, found := hashed(paths))
         return found
@@ -107,13 +120,11 @@ def locate_shards(
 def survey_shards(
     corpus: Located,
     encoder: TokenEncoder,
+    reading: Reading,
     *,
     context: int,
     held_out: float,
-    column: str,
     subset: str,
-    encoding: CodePage = "",
-    downloads: Downloads | None = None,
 ) -> ShardSurvey:
     """Write the `[data]` table, with at most the share `held_out` for validation.
 
@@ -121,19 +132,9 @@ def survey_shards(
     """
     shards = corpus.hashed()
     hub = corpus.hub
-    if len(list_of(shards)) > SHARD_LIST_BYTES_MAX:
-        raise DataError(f"{len(shards):,} shards are too many: merge them, or choose a subset")
-    with tempfile.TemporaryDirectory(prefix="murmura-survey-") as folder:
-        own = None if hub else root_of(corpus.pattern)
-        sources = Sources(own=own, hub=hub, sample=downloads.folder if hub and downloads else None)
-        cache = Cache(Path(folder), 1 << 62)
-        store = Store(shards, sources, cache, column=column, encoding=encoding)
+    with _opened(corpus, reading) as store:
         meter = _Meter(store, encoder)
-        try:
-            sample = Sample(shards, meter.density)
-        finally:
-            if hub and downloads:
-                downloads.keep(list(cache.folder.glob(f"*{SHARD}")))
+        sample = Sample(shards, meter.density)
     if not sample.densities:
         raise _nothing_readable(store)
     largest = max(shard.byte_count for shard in shards)
@@ -146,13 +147,13 @@ def survey_shards(
         hub=hub.name if hub else "",
         revision=hub.revision if hub else "",
         subset=subset,
-        column=column,
+        column=reading.column,
         tokens_per_mb={form: meter.mean_density(form) for form in formats},
         training_tokens=1,
         mix=2 if largest > _LARGE_SHARD_BYTES else 4,
         tokens_sha256=meter.digest,
         reader=READER,
-        encoding=encoding,
+        encoding=reading.encoding,
         train_split=corpus.choice.split,
         sampled=(*sample.densities, *sample.unreadable),
         sampled_tokens_per_mb=(*sample.densities.values(), *[0] * len(sample.unreadable)),
@@ -167,6 +168,43 @@ def survey_shards(
         unreadable=tuple(store.unreadable.values()),
         missing_sources=tuple(sample.missing_sources()),
     )
+
+
+def sample_texts(corpus: Located, reading: Reading) -> list[str]:
+    """Return documents, or pieces of them, from each source. Raises DataError and OSError."""
+    texts: list[str] = []
+
+    def read(index: int) -> int:
+        try:
+            path = store.fetch(index, ())
+        except UnreadableShardError:
+            return 0
+        texts.extend(_excerpts(path, _TEXT_PART_BYTES).split(SEPARATOR))
+        path.unlink()
+        return 1
+
+    with _opened(corpus, reading) as store:
+        if not Sample(store.shards, read).densities:
+            raise _nothing_readable(store)
+    return texts
+
+
+@contextmanager
+def _opened(corpus: Located, reading: Reading) -> Iterator[Store]:
+    shards = corpus.hashed()
+    if len(list_of(shards)) > SHARD_LIST_BYTES_MAX:
+        raise DataError(f"{len(shards):,} shards are too many: merge them, or choose a subset")
+    hub = corpus.hub
+    downloads = reading.downloads if hub else None
+    own = None if hub else root_of(corpus.pattern)
+    sources = Sources(own=own, hub=hub, sample=downloads.folder if downloads else None)
+    with tempfile.TemporaryDirectory(prefix="murmura-survey-") as folder:
+        cache = Cache(Path(folder), 1 << 62)
+        try:
+            yield Store(shards, sources, cache, column=reading.column, encoding=reading.encoding)
+        finally:
+            if downloads:
+                downloads.keep(list(cache.folder.glob(f"*{SHARD}")))
 
 
 class _Meter:
@@ -213,11 +251,13 @@ def _nothing_readable(store: Store) -> DataError:
     return DataError(f"{last}, and {len(others)} more cannot be read either" if others else last)
 
 
+def _excerpts(path: Path, part_bytes: int) -> str:
+    parts = (range(part, part + 1) for part in range(_PARTS))
+    return "".join(read_parts(path, part, _PARTS, bytes_max=part_bytes) for part in parts)
+
+
 def _estimate_tokens(encoder: TokenEncoder, path: Path) -> int:
-    text = "".join(
-        read_parts(path, range(part, part + 1), _PARTS, bytes_max=_PART_BYTES)
-        for part in range(_PARTS)
-    )
+    text = _excerpts(path, _PART_BYTES)
     return len(encode_documents(encoder, text)) * path.stat().st_size // max(1, len(text.encode()))
 
 

@@ -4,7 +4,8 @@ from pathlib import Path
 
 import torch
 
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.export.models import perturbed
 from testkit.swarm.huggingface.families import write_family

@@ -9,7 +9,8 @@ from murmura.swarm.inputs.huggingface.loss import example_losses
 from murmura.swarm.inputs.huggingface.packing import PACKED_TYPES, can_pack
 from murmura.swarm.inputs.huggingface.text_model import open_folder
 from murmura.swarm.pipeline.trainer.data import load_dataset
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.training.learner.task import open_task
 from testkit.swarm.data.corpus.runs import new

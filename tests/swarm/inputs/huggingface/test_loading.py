@@ -9,7 +9,8 @@ from murmura.swarm.inputs.huggingface.frozen import FrozenWeight
 from murmura.swarm.inputs.huggingface.loading import ModelTooLargeError, Target
 from murmura.swarm.inputs.huggingface.text_model import open_folder
 from murmura.swarm.inputs.inference.model import RequestError
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from murmura.swarm.training.answers.asking import ask_together
 from murmura.swarm.training.answers.questions import Question
 from testkit.swarm.data.corpus.runs import new

@@ -13,7 +13,8 @@ from murmura.swarm.inputs.inference.completion import Completion
 from murmura.swarm.inputs.inference.sampling import Sampling
 from murmura.swarm.inputs.kinds.models.registry import build_stage
 from murmura.swarm.inputs.models.cut import Cut
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.training.learner.task import open_task
 from testkit.swarm.data.corpus.runs import new

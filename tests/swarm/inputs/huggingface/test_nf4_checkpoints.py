@@ -21,7 +21,7 @@ from murmura.swarm.inputs.model_files.folder import CONFIG, read_json
 from murmura.swarm.inputs.model_files.formats import widened_keys
 from murmura.swarm.inputs.models.cut import cut_of
 from murmura.swarm.inputs.models.footprint import frozen_bytes, whole
-from murmura.swarm.results.export import writing
+from murmura.swarm.results.export import facts, writing
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.export.models import TOKENS, load, perturbed
 from testkit.swarm.huggingface.published import update_json
@@ -138,10 +138,8 @@ def test_a_new_run_trains_adapters_that_peft_and_chat_load_on_the_same_base(base
 
     run, tuned, merged = new(data, base), tmp_path / "tuned", tmp_path / "merged"
     parameters, expected = perturbed(run)
-    writing.save_model(tuned, run, parameters, writing.describe(run, 1))
-    writing.save_model(
-        merged, run, parameters, writing.describe(run, 1), merge=True, dtype="float32"
-    )
+    writing.save_model(tuned, run, parameters, facts.describe(run, 1))
+    writing.save_model(merged, run, parameters, facts.describe(run, 1), merge=True, dtype="float32")
     assert read_json(tuned / "adapter_config.json")["base_model_name_or_path"] == str(base)
     assert write_credits(tuned, run, 1, ()) == []
     assert "bitsandbytes NF4 checkpoint" in (tuned / "README.md").read_text()

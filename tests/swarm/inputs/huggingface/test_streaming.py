@@ -18,7 +18,8 @@ from murmura.swarm.inputs.huggingface.mixture import Balance
 from murmura.swarm.inputs.huggingface.text_model import open_folder
 from murmura.swarm.inputs.model_files.cache_folder import CacheFolder, caching, clear_cache
 from murmura.swarm.inputs.models.residency import SLOTS, layer_bytes
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.training.learner.task import open_task
 from testkit.swarm.data.corpus.runs import faq, new, write_rows

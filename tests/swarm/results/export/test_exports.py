@@ -11,7 +11,8 @@ from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.huggingface.text_model import open_folder
 from murmura.swarm.inputs.kinds.models.registry import build_stage
 from murmura.swarm.inputs.model_files.folder import files_in
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.export.models import TOKENS, load, perturbed
 from testkit.swarm.huggingface.current import write_current

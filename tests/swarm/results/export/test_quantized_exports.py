@@ -10,7 +10,8 @@ from murmura.node.commands.results.model_file import open_model
 from murmura.node.stored.history.model_card import write_credits
 from murmura.node.stored.run.snapshot import snapshot_path
 from murmura.swarm.inputs.huggingface.network import WHOLE, build
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.facts import describe
+from murmura.swarm.results.export.writing import save_model
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.huggingface.folders import make_folder, transformers
 

@@ -25,7 +25,7 @@ from murmura.swarm.inputs.hub.errors import HubError
 from murmura.swarm.inputs.huggingface.text_model import open_folder
 from murmura.swarm.inputs.huggingface.untuned import Untuned
 from murmura.swarm.inputs.kinds.models.registry import model_kind
-from murmura.swarm.results.export.single_file import describe
+from murmura.swarm.results.export.facts import describe
 from murmura.swarm.results.export.writing import save_model
 from murmura.swarm.training.learner.task import open_task
 from testkit.swarm.data.corpus.runs import new

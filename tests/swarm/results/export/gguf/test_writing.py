@@ -7,9 +7,10 @@ import pytest
 import torch
 
 from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.results.export.facts import describe
 from murmura.swarm.results.export.gguf.writing import check_gguf, save_gguf
 from murmura.swarm.results.export.huggingface.trained import TrainedModel
-from murmura.swarm.results.export.writing import describe, save_model
+from murmura.swarm.results.export.writing import save_model
 from testkit.swarm.data.corpus.runs import moods, new, write_rows
 from testkit.swarm.export.gguf.exports import export_both, tuned, with_splitting, write_mixture
 from testkit.swarm.export.models import TOKENS, load, perturbed, trained
