@@ -20,6 +20,8 @@ AT_LEAST: Final = {
     "job_speed_to_trl": 1.0,
     "pair_speed_to_trl": 1.6,
     "stages_speed_to_trl": 1.2,
+    "pair_to_one": 1.4,
+    "stages_to_one": 1.1,
     "gain_ratio_to_trl": 0.95,
 }
 AT_MOST: Final = {"moe_loss_ratio": 1.03, "forecast_error": 0.3}

@@ -20,12 +20,13 @@ def main(model: str, job_file: str, output: str) -> None:
     job = json.loads(Path(job_file).read_text())
     validates = bool(job["validation"])  # a table of facts has no rows to spare
     torch.set_num_threads(1)
-    # On a CPU, padded batches of long rows, bfloat16 and checkpointing are all slower.
+    has_bfloat16 = any(map(torch.cpu.get_capabilities().get, ("avx512_bf16", "amx_bf16")))
+    # On a CPU, padded batches of long rows, checkpointing and emulated bfloat16 are all slower.
     config = SFTConfig(
         output_dir=output,
-        model_init_kwargs={"dtype": torch.float32},
+        model_init_kwargs={"dtype": torch.bfloat16 if has_bfloat16 else torch.float32},
         use_cpu=True,
-        bf16=False,
+        bf16=has_bfloat16,
         activation_checkpointing=False,
         per_device_eval_batch_size=1,
         eval_strategy="epoch" if validates else "no",

@@ -59,6 +59,8 @@ def figures(
     for name, job in jobs.items():
         found[f"{name}_speed_to_trl"] = trl_s / job.seconds
         found |= job.figures(name) | {f"{name}_test_loss": losses[name]}
+        if name != "job" and "job" in jobs:
+            found[f"{name}_to_one"] = jobs["job"].seconds / job.seconds
     return found
 
 

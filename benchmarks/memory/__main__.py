@@ -20,6 +20,7 @@ from benchmarks.memory.watching import GB
 from murmura.node.commands.create.hub import model_on_disk
 from murmura.swarm.runtime.system.calls import usable_cores
 
+AT_LEAST: Final = {"speed_to_peft": 1.2}
 AT_MOST: Final = {
     "lora_peak_gb": 5.5,
     "qlora_peak_gb": 3.2,
@@ -61,7 +62,7 @@ def main() -> int:
             rows[part] = _measure(part, Path(folder), options.threads)
         print(f"{part}: {rows[part]}", file=sys.stderr)
     figures = summarize(rows)
-    verdict = judge(figures, {}, AT_MOST)
+    verdict = judge(figures, AT_LEAST, AT_MOST)
     figures["above_bound"] = figure_names(verdict.missed_goals)
     return print_report(figures | rows, verdict, indent=None if options.json else 2)
 
@@ -73,6 +74,11 @@ def summarize(rows: dict[str, dict[str, Any]]) -> dict[str, Any]:
     if errors := [row["forecast_error"] for row in rows.values() if "forecast_error" in row]:
         figures["forecast_error"] = max(errors)
         figures["liveness_failures"] = sum(row.get("liveness_failures", 0) for row in rows.values())
+    if compared := rows.keys() & rows.get("peft", {}).keys():
+        figures["speed_to_peft"] = min(
+            round(rows[part]["tokens_per_second"] / rows["peft"][part]["tokens_per_second"], 2)
+            for part in compared
+        )
     return figures
 
 

@@ -17,7 +17,8 @@ import click
 from benchmarks.bounds import judge, report_and_exit
 from benchmarks.job.tuning import MODEL
 from benchmarks.real_models.models import model_folder
-from benchmarks.tasks import labels, markers, preferences, real
+from benchmarks.tasks import labels, markers, preferences, real, step
+from murmura.swarm.runtime.hosting.device import cpu_has_bfloat16
 
 AT_LEAST: Final = {
     "label_accuracy_ratio": 0.97,
@@ -35,6 +36,7 @@ _REAL_PARTS: Final = {
     "labels": real.labels,
     "instructions": real.instructions,
     "preferences": real.preferences,
+    "step": step.figures,
 }
 
 
@@ -73,7 +75,7 @@ def main(
         parts = {name: partial(part, data) for name, part in _REAL_PARTS.items()}
     if only and only not in parts:
         raise click.UsageError(f"--only {only} {'excludes' if is_real else 'needs'} --real")
-    usual = ["labels", "instructions" if is_real else "preferences"]
+    usual = ["labels", "instructions", "step"] if is_real else ["labels", "preferences"]
     started_s = time.monotonic()
     found: dict[str, float] = {}
     with tempfile.TemporaryDirectory(prefix="murmura-") as temporary:  # sockets need a short path
@@ -82,9 +84,9 @@ def main(
             folder.mkdir(parents=True)
             model = markers.MODEL if name == "markers" else MODEL
             found |= parts[name](folder, model_folder(model), seed)
-    found = real.lowest_speed(found) | found
-    at_least = real.AT_LEAST if is_real else AT_LEAST
-    report_and_exit(found, judge(found, at_least, AT_MOST), started_s)
+    found = real.lowest_speed(found) | found | {"bits": 16 if cpu_has_bfloat16() else 32}
+    bounds = (real.AT_LEAST, real.AT_MOST) if is_real else (AT_LEAST, AT_MOST)
+    report_and_exit(found, judge(found, *bounds), started_s)
 
 
 if __name__ == "__main__":

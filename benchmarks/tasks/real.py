@@ -26,9 +26,11 @@ from murmura.node.machine.control.local import MURMURA
 from murmura.node.stored.runs import stored_runs
 from murmura.protocols.run import ExamplesSpec
 from murmura.swarm.inputs.model_files.folder import ADAPTER_CONFIG
+from murmura.swarm.runtime.hosting.device import cpu_has_bfloat16
 
+AT_MOST: Final = {"step_to_plain": 1.2 if cpu_has_bfloat16() else 1.0}
 AT_LEAST: Final = {
-    "default_speed_to_trl": 1.3,
+    "default_speed_to_trl": 2.0 if cpu_has_bfloat16() else 2.4,
     "label_accuracy_ratio": 0.98,
     "instruction_gain_ratio": 0.97,
 }

@@ -27,6 +27,7 @@ import torch
 import trio
 import trio.testing
 
+from murmura.swarm.inputs.huggingface import packing
 from testkit.world import processes, threads
 
 T = TypeVar("T")
@@ -181,3 +182,4 @@ def _install_computing() -> None:
 
     torch.set_num_threads(1)
     torch.nn.functional.scaled_dot_product_attention = timed_attention
+    packing._MASKED_TOKENS_MAX = 0  # otherwise short rows would not call it

@@ -212,3 +212,16 @@ def test_a_follower_without_bitsandbytes_downloads_no_weights_of_a_4_bit_pipelin
 
     pytest.importorskip("bitsandbytes")
     play(scenario)
+
+
+def test_join_succeeds_when_its_node_has_left():
+    async def scenario(world):
+        owner, friend, join = await training(world, "collective")
+        await join("--exit-when-done")
+        await world.until(lambda: owner.step > 1 and friend.progress.in_run)
+        await friend.output("leave")
+        await world.until(lambda: not friend.is_running)
+        assert friend.exit_code == 0
+        assert "resumes the run" not in friend.daemon.stderr
+
+    play(scenario)

@@ -4,11 +4,13 @@ import json
 from pathlib import Path
 
 import pytest
+import trio
 
+from murmura.node.daemon.completion.job import Job
 from murmura.node.stored.exports.destination import exported_step
 from murmura.swarm.training.answers import general
 from murmura.swarm.training.answers.stored import stored_overfitting
-from testkit.swarm.data.corpus.runs import write_rows
+from testkit.swarm.data.corpus.runs import faq, write_rows
 from testkit.world.exports import model_hash
 from testkit.world.kinds import KINDS, Kind, Run
 from testkit.world.world import play
@@ -91,6 +93,51 @@ def test_an_overfitted_skill_is_saved_at_its_best_step(monkeypatch, mode, held_o
         await world.until(lambda: owner.exit_code == 0)
         assert "has finished already" in owner.daemon.stdout
 
+    monkeypatch.setattr(Run, "write_data", write_data)
+    monkeypatch.setattr(general, "expected_words", dict)
+    play(scenario)
+
+
+@pytest.mark.parametrize("is_interrupted", [False, True])
+def test_the_model_is_saved_before_its_score(monkeypatch, is_interrupted):
+    may_score = trio.Event()
+    save = Job._save
+
+    async def save_and_wait(*arguments):
+        await save(*arguments)
+        await may_score.wait()
+
+    def write_data(run, node):
+        return write_rows(node.files / "faq.jsonl", faq(4))
+
+    async def scenario(world):
+        kind = Kind(
+            mode="collective",
+            options="--model base --lora 2 --no-rehearse --batch 2 --epochs 4",
+            keys={},
+            base={"num_hidden_layers": 2},
+        )
+        owner = world.node("a")
+        owner.verb, path = "train", owner.files / "tuned"
+        weights, card = path / "adapter_model.safetensors", path / "README.md"
+        await Run(world, kind).train(owner, f"--export {path} --exit-when-done")
+        await world.until(lambda: owner.daemon and "Its score follows" in owner.daemon.stdout)
+        assert exported_step(path, owner.run) == owner.run.training.steps
+        assert "## Answers" not in card.read_text()
+        saved, written = weights.read_bytes(), weights.stat().st_mtime_ns
+        if is_interrupted:
+            await owner.stop()
+            assert "stopped before" in owner.daemon.stderr
+            assert "was scored" in owner.daemon.stderr
+            owner.start()
+        may_score.set()
+        await world.until(lambda: owner.exit_code == 0)
+        assert "Score: " in owner.daemon.stdout
+        assert "## Answers" in card.read_text()
+        assert weights.read_bytes() == saved
+        assert is_interrupted or weights.stat().st_mtime_ns == written
+
+    monkeypatch.setattr(Job, "_save", save_and_wait)
     monkeypatch.setattr(Run, "write_data", write_data)
     monkeypatch.setattr(general, "expected_words", dict)
     play(scenario)

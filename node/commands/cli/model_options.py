@@ -11,6 +11,7 @@ from murmura.node.commands.cli.chosen_node import ChosenNode
 from murmura.node.commands.cli.options import (
     F,
     FiniteRange,
+    announce,
     last_option,
     node_options,
     print_note,
@@ -104,6 +105,7 @@ def load_source(
     if model is not None and last:
         raise click.UsageError("--last is for a run, not for an export")
     settings = load_settings(node, device=device, threads=threads)
+    announce("Loading the model")
     from murmura.node.commands.results.source import open_source
 
     source = open_source(

@@ -205,6 +205,12 @@ def print_note(line: str) -> None:
     click.echo(complete_hints(shown(line)), err=True)
 
 
+def announce(activity: str) -> None:
+    """Tell a person at a terminal why the next seconds are silent."""
+    if sys.stderr.isatty():
+        print_note(f"{activity}...")
+
+
 class MemorySizes(click.ParamType[tuple[int, ...]]):
     """Sizes such as `8GB, 1.5 GiB, 900M`. As elsewhere for memory, a GB is 1024 MB."""
 

@@ -217,7 +217,8 @@ def export_runs(
     credited = () if abandoned else read_ledger(folder).entries  # of the surviving lineage
     is_scored = not (abandoned or options.merge == "original")
     answers = stored_answers(folder, spec, facts["step"]) if is_scored else None
-    warnings += write_credits(path, spec, facts["step"], credited, answers)
+    loss = histories[0].loss_at(facts["step"]) if is_scored else None
+    warnings += write_credits(path, spec, facts["step"], credited, answers, validation_loss=loss)
     store = amendments_of(folder, spec.run_id)
     if store is not None and store.newest().phases != store.active().phases:
         warnings.append("this model is from before the last amendment, which `murmura run` applies")

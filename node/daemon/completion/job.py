@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -69,6 +68,7 @@ class Job:
     _is_done: bool = field(default=False, init=False)
     _is_saved: bool = field(default=False, init=False)
     _failure: NodeError | None = field(default=None, init=False)
+    _has_left: Callable[[], bool] = field(default=lambda: False, init=False)
     _undelivered: Callable[[], NodeError | None] = field(default=lambda: None, init=False)
 
     @classmethod
@@ -123,6 +123,7 @@ class Job:
     ) -> None:
         """Do the job, and ask the node to stop if it is to exit or cannot export."""
         machine = participation.machine
+        self._has_left = lambda: participation.has_left
         await participation.joining.run_known.wait()
         try:
             await trio.to_thread.run_sync(self.check, machine.config, participation.local_run())
@@ -152,9 +153,11 @@ class Job:
             await self._complete(participation, completion, has_queue)
 
     def require_done(self) -> None:
-        """After the node has stopped, raise NodeError unless the job is complete."""
+        """After the node has stopped, raise NodeError unless the job is complete or given up."""
         if self._failure is not None:
             raise self._failure
+        if self._has_left() and not self._is_done:
+            return
         if not self._is_done:
             what = f"{self.export} was written" if self.export else "the run had finished"
             what = f"{self.export} was scored" if self._is_saved else what
@@ -226,10 +229,12 @@ class Job:
         """Give the user the model before its score. `_collect` repeats an attempt that fails."""
         if self.export is None or has_queue() or not await completion.is_settled():
             return
-        with suppress(NodeError):
+        try:
             if await training.collect_unscored(self.export):
                 self._is_saved = True
                 self.on_saved(self.export)
+        except NodeError as error:
+            log.info("the export waits for the score: %s", error.reason)
 
     async def _collect(self, participation: Participation) -> None:
         self._failure = None

@@ -482,7 +482,8 @@ class TrainingService:
         """Write a sound final model to an unused path, for `collect` to complete. Raises NodeError."""
         checkpoints = self._participation.checkpoints
         verdict = self._judge_result(dataclasses.replace(self._live_progress(), finished=True))
-        if verdict.diverged or not checkpoints.enabled or os.path.lexists(path):
+        is_taken = await trio.to_thread.run_sync(os.path.lexists, path)
+        if verdict.diverged or is_taken or not checkpoints.enabled:
             return False
         await self._ending.note_unscored(path, await self._export(path, {}, needs_final=True))
         return True
@@ -560,11 +561,13 @@ class TrainingService:
             if best and answers:
                 answers = answers.at(facts["step"])
             is_scored = not (options.get("consensus") or merge_of(options) == "original")
+            step = facts.get("step", progress.step or 0)
+            loss = checkpoints.best.history.loss_at(step) if is_scored else None
             warnings += await trio.to_thread.run_sync(
-                write_credits,
+                partial(write_credits, validation_loss=loss),
                 path,
                 run,
-                facts.get("step", progress.step or 0),
+                step,
                 participation.ledger.entries(),
                 answers if is_scored else None,
             )

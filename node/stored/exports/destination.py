@@ -18,7 +18,7 @@ from murmura.protocols.export_guard import ExportGuard
 from murmura.protocols.ids import RunID
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.traits import Feature
-from murmura.swarm.inputs.model_files.folder import ABOUT, is_gguf, is_library
+from murmura.swarm.inputs.model_files.folder import ABOUT, is_gguf, is_library, is_only_architecture
 from murmura.swarm.results.export.huggingface.seals import STAGING
 
 MODEL_FILE: Final = "model.safetensors"
@@ -73,12 +73,19 @@ def default_destination(
     run: RunSpec, versions: Collection[RunID] = (), folder: Path = Path()
 ) -> Path:
     """Return the export of this run or its other versions in the directory, or an unused name."""
-    stem = file_stem(run.name) + ("-tuned" if run.model.directory else "")
+    stem = file_stem(run.name) + _ending_of(run)
     suffix = "" if run.model.directory else ".safetensors"
     names = (f"{stem}-{n}{suffix}" if n > 1 else stem + suffix for n in itertools.count(1))
     ours = {run.run_id, *versions}
     paths = map(folder.joinpath, names)
     return next(path for path in paths if not os.path.lexists(path) or exported_run(path) in ours)
+
+
+def _ending_of(run: RunSpec) -> str:
+    """Keeps a directory's name apart from that of the data."""
+    if (model := run.model.directory) is None:
+        return ""
+    return "-model" if model.folder and is_only_architecture(Path(model.folder)) else "-tuned"
 
 
 def prepare_directory(path: Path, run: RunSpec) -> Path:

@@ -15,7 +15,7 @@ from murmura.node.stored.history.contributions import unit_of
 from murmura.node.stored.run.snapshot import is_snapshot
 from murmura.protocols.answers import Answers, answers_text
 from murmura.protocols.contributions.report import Entry, summarize
-from murmura.protocols.run import RunSpec
+from murmura.protocols.run import ExamplesSpec, RunSpec, ShardsSpec
 from murmura.protocols.run.lineage import hyperparameters
 from murmura.protocols.run.model import Ancestor
 from murmura.protocols.schema import encode
@@ -45,7 +45,13 @@ def credits_file(export: Path) -> Path:
 
 
 def write_credits(
-    path: Path, run: RunSpec, step: int, entries: tuple[Entry, ...], answers: Answers | None = None
+    path: Path,
+    run: RunSpec,
+    step: int,
+    entries: tuple[Entry, ...],
+    answers: Answers | None = None,
+    *,
+    validation_loss: float | None = None,
 ) -> list[str]:
     """Write a directory's model card, or a file's side file. Return warnings for the user."""
     if is_snapshot(path):
@@ -59,6 +65,7 @@ def write_credits(
         if path.is_dir():
             facts |= model_kind(run.model).provenance()
             facts |= {"hyperparameters": hyperparameters(run), "lineage": run.model.lineage}
+            facts |= {"size": list(_size_lines(run)), "validation_loss": validation_loss}
             _write_card(path, facts)
             if (path / ADAPTER_CONFIG).exists():
                 return list(_adapter_warnings(facts))
@@ -68,6 +75,17 @@ def write_credits(
     except (NodeError, OSError) as error:
         return [f"the model was exported without its list of contributors: {error}"]
     return []
+
+
+def _size_lines(run: RunSpec) -> Iterator[str]:
+    """Only data on the Hub is named, because a card may be published."""
+    if model := run.model.transformer:
+        yield f"The model has {model.parameters:,} parameters."
+    match run.data:
+        case ShardsSpec(hub=name, training_tokens=tokens) if name:
+            yield f"Its data is {_literal(name)}, with about {tokens:,} tokens."
+        case ShardsSpec(training_tokens=tokens) | ExamplesSpec(training_tokens=tokens) if tokens:
+            yield f"Its data has about {tokens:,} tokens."
 
 
 def _adapter_warnings(facts: Mapping[str, Any]) -> Iterator[str]:
@@ -129,6 +147,9 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
     )
     if "from_scratch" in facts:
         yield "It was trained from scratch."
+    yield from facts["size"]
+    if (loss := facts["validation_loss"]) is not None:
+        yield f"Its validation loss is {loss:.3f}."
     if "base_sha256" in facts:
         base = _literal(facts["base_name"]) if facts["base_name"] else "received from peers"
         if revision := facts.get("base_revision"):

@@ -195,6 +195,14 @@ def is_partial(folder: Path) -> bool:
     return (folder / PARTIAL_LIST).exists()
 
 
+def is_only_architecture(folder: Path) -> bool:
+    """Tell whether a directory describes a model to train from scratch."""
+    try:
+        return (folder / CONFIG).is_file() and not has_weights(folder)
+    except (DataError, OSError):
+        return False
+
+
 def has_weights(folder: Path, version: int = 2) -> bool:
     """Return whether a model directory has weights, or only describes the architecture."""
     return is_partial(folder) or bool(weight_files(folder, version))

@@ -16,6 +16,7 @@ from murmura.node.commands.cli.chosen_node import ChosenNode
 from murmura.node.commands.cli.model_options import compute_options, expert_option, load_settings
 from murmura.node.commands.cli.options import (
     F,
+    announce,
     dataset_options,
     is_model_path,
     json_option,
@@ -162,6 +163,7 @@ def command(
         node = replace(node, state_dir=str(state_dir))
     files = _files(data, options)
     settings = load_settings(node, device=options["device"], threads=options["threads"])
+    announce("Reading the data" if lists else "Loading the model")
     from murmura.node.commands.results.source import explained_errors
 
     out_of_memory = NodeError("there is not enough memory", "try `murmura eval --batch 1`")

@@ -19,6 +19,7 @@ from murmura.node.commands.cli.commands.checkpoints import (
 )
 from murmura.node.commands.cli.options import (
     F,
+    announce,
     json_option,
     last_option,
     node_options,
@@ -176,6 +177,7 @@ def command(
     if paths.named_run:
         EXPORTED_RUN.set(handle_of(paths, paths.named_run))
     follow_moves(paths, addressed_run(paths), base)
+    announce("Writing the model")
     result = open_result(settings, print_note, folders, last=last)
     if path is None:
         ours = None if force else job_runs(paths, addressed_run(paths))

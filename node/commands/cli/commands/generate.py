@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 
 from murmura.node.commands.cli.model_options import seed_option, temperature_option
+from murmura.node.commands.cli.options import announce
 from murmura.protocols.shown import shown_lines
 
 
@@ -33,6 +34,7 @@ def command(
     from murmura.node.machine.host.container import cores_available
     from murmura.swarm.runtime.hosting.threads import load_torch
 
+    announce("Loading the model")
     load_torch(
         cores_available()
     )  # do this first: next to a training node, spinning threads are many times slower

@@ -16,6 +16,7 @@ from murmura.node.commands.cli.options import (
     MemorySizes,
     PeerIdType,
     Speeds,
+    announce,
     confirming,
     dataset_options,
 )
@@ -65,7 +66,7 @@ from murmura.swarm.runtime.planning.tables import MEMBERS_MAX
     "--validation",
     type=FiniteRange(0.0, 0.5),
     metavar="SHARE",
-    help="Share of the data for validation, unless it has such a split. [default: 0.05; up to 0.1 for small datasets]",
+    help="Share of the data for validation, unless it has such a split. [default: 0.05; up to 0.2 for small datasets]",
 )
 @click.option(
     "--context",
@@ -297,6 +298,7 @@ def command(*, text: str, **options: Any) -> None:
     generate the run file and start training in one step.
     """
     given = {name: value for name, value in options.items() if value is not None}
+    announce("Reading the data")
     try:
         click.echo(run_file_for(text, confirm=confirming(), **given), nl=False)
     except ConflictError as error:

@@ -19,6 +19,7 @@ from murmura.node.commands.cli.options import (
     MemorySize,
     MemorySizes,
     Speeds,
+    announce,
     json_option,
     print_json,
 )
@@ -160,6 +161,8 @@ def command(
         tflops=tflops or (),
     )
     compute, one = _stated_speed(stated.compute, tokens_per_second, sample_tokens)
+    if compute is None:
+        announce(f"Loading the model, and measuring this machine for about {seconds:g} s")
     planned = plans(
         run,
         config,

@@ -135,11 +135,11 @@ def survey(
 
 
 def _held_out_share(sequences: int, data: ExamplesSpec) -> float:
-    """Conversations spare the rows that a final score needs, if those are a tenth at most."""
+    """Conversations spare the rows that a final score needs, if those are a fifth at most."""
     if sequences < _VALIDATED_FROM:
         return 0.0
     share = validation_share(sequences, data.held_out)
-    if data.chat is not None and share * sequences < ROWS_MIN <= sequences / 10:
+    if data.chat is not None and share * sequences < ROWS_MIN <= sequences / 5:
         return math.ceil(1000 * ROWS_MIN / sequences) / 1000
     return share
 

@@ -157,7 +157,10 @@ class DatasetReport:
                 " `murmura new PATH --prompt-column NAME --answer-column NAME`"
             )
         used = self._rows - self._skipped.total
-        yield Topic.ROWS.summary(f"{used:,} of {counted(self._rows, 'row')} used")
+        if self.has_columns or self.omissions():
+            yield Topic.ROWS.summary(f"{used:,} of {counted(self._rows, 'row')} used")
+        else:  # a document's pieces are no rows to its author
+            yield Topic.ROWS.summary("All of the text is used")
         for what, rows in self._changed.reasons.items():
             yield Topic.OMISSIONS.summary(f"{counted(rows.count, 'row')} changed: {what} in {rows}")
         yield from map(Topic.OMISSIONS.summary, self.omissions())

@@ -14,7 +14,11 @@ from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.huggingface.hub import base_name_of, is_confirmed
 from murmura.swarm.inputs.kinds.models.base import Cache, Chat, ModelKind, Writer
 from murmura.swarm.inputs.model_files.config import open_config
-from murmura.swarm.inputs.model_files.folder import has_weights, is_partial, weight_files
+from murmura.swarm.inputs.model_files.folder import (
+    is_only_architecture,
+    is_partial,
+    weight_files,
+)
 from murmura.swarm.inputs.models.cut import Cut
 from murmura.swarm.inputs.models.footprint import whole
 from murmura.swarm.inputs.tokenizers.loading import Vocabulary
@@ -85,7 +89,7 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
         """A run identifies its base model by hash, so a copy from peers may have no name."""
         spec = self.spec
         folder = self._folder.resolve()
-        if spec.lora is None and _is_only_architecture(folder):
+        if spec.lora is None and is_only_architecture(folder):
             return {"from_scratch": True}
         hub_name = spec.hub or base_name_of(spec) or ""
         return {
@@ -175,10 +179,3 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
         weights = open_weights(self._folder, self.spec.files, stage.network, partial=True)
         for name, parameter in parameters.items():
             copy_into(parameter, weights[name.removeprefix(PREFIX)])
-
-
-def _is_only_architecture(folder: Path) -> bool:
-    try:
-        return not has_weights(folder)
-    except (DataError, OSError):
-        return False

@@ -4,6 +4,7 @@ import logging
 import os
 import shutil
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 import torch
@@ -11,8 +12,8 @@ import torch.nn.functional as F
 
 from murmura.protocols.collective.recipe import RECIPES, Budget, Cost, best_setup
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.inputs.huggingface import causal_lm, fused
-from murmura.swarm.runtime.hosting import cpu_bfloat16
+from murmura.swarm.inputs.huggingface import causal_lm, fused, norms, packing
+from murmura.swarm.runtime.hosting import cpu_bfloat16, flat
 from murmura.swarm.runtime.hosting.progress import Activity, allowing
 from murmura.swarm.runtime.hosting.speedups import NO_SPEEDUPS, Speedups
 from murmura.swarm.training.learner import acceleration, learner
@@ -62,6 +63,36 @@ def test_the_fused_cross_entropy_equals_the_library(dtype):
     both = fused.cross_entropy(logits, labels), plain
     torch.testing.assert_close(*both)
     torch.testing.assert_close(*(torch.autograd.grad(losses @ weights, logits) for losses in both))
+
+
+@pytest.mark.parametrize("is_trained", [False, True])
+def test_the_fused_norm_equals_the_library(is_trained):
+    torch.manual_seed(0)
+    x = torch.randn(2, 5, 8, dtype=torch.float64, requires_grad=True)
+    weight = torch.randn(8, dtype=torch.float64, requires_grad=is_trained)
+    torch.testing.assert_close(
+        norms._RmsNorm.apply(x, weight, 0.1), F.rms_norm(x, (8,), weight, 0.1)
+    )
+    assert torch.autograd.gradcheck(norms._RmsNorm.apply, (x, weight, 0.1))
+
+
+@pytest.mark.parametrize("family", ["smollm2", pytest.param("qwen3", marks=pytest.mark.slow)])
+def test_a_short_row_and_the_optimizer_take_the_plain_step(tmp_path, monkeypatch, family):
+    monkeypatch.setattr(packing, "_MASKED_TOKENS_MAX", 10_000)
+    monkeypatch.setattr(
+        packing, "_attend_masked", masked := mock.Mock(wraps=packing._attend_masked)
+    )
+    monkeypatch.setattr(flat, "SPAN_ELEMENTS", 1000)
+    run = tuning_run(tmp_path, family, all_weights=True)
+    run = replace(run, optimizer=replace(run.optimizer, weight_decay=0.5))
+    found, plain = opened(run, Speedups(fused=True)), opened(run, NO_SPEEDUPS)
+    gradient = gradient_of(plain)
+    assert not masked.called
+    assert error(found, plain) < 1e-4
+    assert masked.called
+    for each in (found, plain) * 2:
+        each.hosted.apply(gradient.clone(), rate=0.1)
+    torch.testing.assert_close(found.flat, plain.flat)
 
 
 @pytest.mark.sampled

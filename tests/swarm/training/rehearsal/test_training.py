@@ -1,6 +1,7 @@
 """Whole models and stages compute the loss that plain `transformers` gives for the same rows."""
 
 from dataclasses import replace
+from unittest import mock
 
 import pytest
 import torch
@@ -19,9 +20,11 @@ from murmura.swarm.pipeline.transfer.boundary import Boundary
 from murmura.swarm.training.learner.batch import tensors_of
 from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.training.learner.task import open_task
+from murmura.swarm.training.rehearsal import whole
 from murmura.swarm.training.rehearsal.divergence import divergence, soft_labels_of
 from murmura.swarm.training.rehearsal.rows import rehearsed_rows, turn_at
 from murmura.swarm.training.rehearsal.variation import varied_examples
+from murmura.swarm.whole_model.measure import measure
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.huggingface.current import write_current
 from tests.swarm.training.rehearsal.runs import assert_close, predictions, rehearsing, tuned
@@ -58,6 +61,26 @@ def expected_step(run, task):
 def weighted(run):
     """The rehearsal then dominates the gradient."""
     return rehearsing(run, replace(run.training.rehearsal, weight=100.0))
+
+
+def test_labels_are_computed_at_their_first_use_and_once(run_with, monkeypatch):
+    monkeypatch.setattr(whole, "soft_labels", labelled := mock.Mock(wraps=whole.soft_labels))
+    run = run_with(rank=2)
+    task = open_task(run)
+    learner = Learner(run, task, task.batches(0, salt=b""), seed=0)
+    assert not labelled.called
+    batch = task.batch_at(range(run.training.batch))
+    loss = learner.loss_on(learner.flat, batch)
+    assert 0 < (blocks := labelled.call_count) <= run.training.batch
+    assert learner.loss_on(learner.flat, batch) == loss
+    assert labelled.call_count == blocks
+
+
+@pytest.mark.parametrize("rank", RANKS)
+def test_a_benchmark_computes_no_labels(run_with, monkeypatch, rank):
+    monkeypatch.setattr(whole, "soft_labels", None)
+    (found,) = measure(run_with(rank=rank), "", 0.01, device="cpu")
+    assert found.value > 0
 
 
 @pytest.mark.parametrize("rank", RANKS)
