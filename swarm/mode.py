@@ -123,6 +123,10 @@ class CheckpointStore(Protocol):
         """Save a part separately before a state lacking `steps` of its steps replaces it. Never raises."""
         ...
 
+    async def conclude(self, final: Sequence[Part], *, unused: str) -> None:
+        """If a run's final parts are stored, delete an unused part, and what only a crash would need."""
+        ...
+
     async def forget_from(self, version: int) -> None:
         """Delete checkpoints from this version on, so an adopted state is the newest. Never raises."""
         ...

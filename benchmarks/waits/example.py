@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
@@ -24,20 +25,24 @@ def figures(folder: Path, model: Path) -> dict[str, float]:
         words = _ROOT / "examples/faq.csv", "--model", model, "-o", folder / f"{name}-tuned"
         return Command("train", folder / name, *words, core=core, environ=environ)
 
-    with train("ours", 0) as ours, train("old", 1, os.environ | {"PYTHONPATH": str(source)}) as old:
-        ours_s, old_s = (_seconds_to_model(each, folder) for each in (ours, old))
+    with (
+        ThreadPoolExecutor() as pool,
+        train("ours", 0) as ours,
+        train("old", 1, os.environ | {"PYTHONPATH": str(source)}) as old,
+    ):
+        ours_s, old_s = pool.map(_seconds_to_model, (ours, old))
     files = (path for path in ours.paths.state_dir.rglob("*") if path.is_file())
     return {
         "example_speedup": old_s / ours_s,
-        "example_disk_gb": sum(file.stat().st_size for file in files) / 1e9,
+        "example_disk_gb": sum(512 * file.stat().st_blocks for file in files) / 1e9,
         "example_seconds": ours_s,
         "example_released_seconds": old_s,
     }
 
 
-def _seconds_to_model(node: Command, folder: Path) -> float:
+def _seconds_to_model(node: Command) -> float:
     """Wait for the command's end, and return when it had written the weights."""
-    node.seconds_until(lambda: node.process.poll() == 0)
     state = node.paths.state_dir
-    weights = folder / f"{state.name}-tuned/model.safetensors"
-    return weights.stat().st_mtime - node.started_unix_s
+    seconds = node.seconds_until(state.with_name(f"{state.name}-tuned").exists)
+    node.seconds_until(lambda: node.process.poll() == 0)
+    return seconds

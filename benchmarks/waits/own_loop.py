@@ -16,7 +16,11 @@ def main(steps: int, state_dir: str = "") -> None:
         import murmura
 
         swarm = murmura.attach(
-            optimizer, model=model, steps=steps, state_dir=state_dir, listen="/ip4/127.0.0.1/tcp/0"
+            optimizer,
+            model=model,
+            steps=steps,
+            state_dir=state_dir,
+            listen=["/ip4/127.0.0.1/tcp/0"],
         )
     for _ in range(steps):
         x = torch.randn(64, 256)

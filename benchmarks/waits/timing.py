@@ -51,7 +51,6 @@ class Command(LocalNode):
         environ: Mapping[str, str] | None = None,
     ) -> None:
         self._verb = verb
-        self.started_unix_s = time.time()
         flags = *map(str, words), *LOCAL, *USUAL
         super().__init__(state_dir, *flags, environ=environ, command=(*on_core(core), *MURMURA))
 

@@ -51,6 +51,8 @@ from murmura.swarm.whole_model.own_note import OwnNote, own_note
 
 log = logging.getLogger(__name__)
 
+_LARGE_BYTES: Final = 256 << 20
+"""Of trained parameters."""
 _MISSED_MAX: Final = 3
 """More consecutive missed rounds than this make the node unhealthy."""
 _DISTRUSTED: Final = "the other members reject this node's updates: check it with `murmura doctor`"
@@ -227,6 +229,17 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
         for part in self._own_part():
             await self._offer(part, resources, last=True)
         await self._averaged(resources, last=True)
+        if self._keeps_only_result and not self._own_part():
+            await self._context.checkpoints.conclude(self._outer_part(), unused=OWN)
+
+    @property
+    def _keeps_only_result(self) -> bool:
+        """A large optimizer state is not worth storing for an extension, which can warm up a new one.
+
+        Without a recipe or shared data, that checkpoint also has the position in the data.
+        """
+        is_large = self._model is not None and self._model.learner.flat.nbytes >= _LARGE_BYTES
+        return is_large and bool(self._spec.recipe) and not self._run.has_own_data
 
     def _stopped(self) -> None:
         """Called after the last round of a script that stops early; see `swarm.collective.script`."""
@@ -401,6 +414,7 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
             return ()
         is_final = self._is_over and not any(replica.trained)
         may_be_extended = self._run.security.owner_key and replica.learner.trained
+        may_be_extended = may_be_extended and not self._keeps_only_result
         if is_final and (not may_be_extended or self._own.loaded.base == replica.base):
             return ()  # only an extension needs the optimizer state, and one copy of it
         if self._peer is not None and self._peer.divergence.halted:

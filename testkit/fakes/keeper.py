@@ -46,6 +46,9 @@ class NothingKept:
         await trio.lowlevel.checkpoint()
         return Abandoned(part.version, steps)
 
+    async def conclude(self, final: object, *, unused: str) -> None:
+        await self.forget(unused)
+
     async def forget_from(self, version: int) -> None:
         await trio.lowlevel.checkpoint()
 

@@ -3,6 +3,7 @@
 import json
 import shutil
 from dataclasses import replace
+from pathlib import Path
 from unittest import mock
 
 import pytest
@@ -12,6 +13,7 @@ from safetensors.torch import load_file
 from murmura.node import exit_codes
 from murmura.node.daemon.training.ending import Ending
 from murmura.node.daemon.training.service import TrainingService
+from murmura.node.stored.exports.destination import exported_step
 from murmura.node.stored.runs import stored_runs
 from murmura.swarm.pipeline.copies.transfer import Uploads
 from murmura.swarm.results.export.identity import model_hash
@@ -380,4 +382,32 @@ def test_a_member_that_is_stopped_just_after_adopting_a_final_model_exports_it(m
             await node.stop()
         assert (await node.murmura("export model")).code == 0
 
+    play(scenario)
+
+
+def test_a_large_run_keeps_no_optimizer_state_and_can_be_extended(monkeypatch):
+    def stored(node, part):
+        return sorted(node.state_dir.glob(f"runs/*/checkpoints/{part}/*.safetensors"))
+
+    async def scenario(world):
+        owner = world.node("a")
+        owner.verb = "train"
+        run = Run(world, KINDS["collective"])
+        await run.write(owner)
+        command = f"{run.write_data(owner)} --context 16 --batch 4 --checkpoints-older-mb 0"
+        for tokens in ("8k", "12k"):
+            owner.start(f"{command} --tokens {tokens} -o model.safetensors --exit-when-done")
+            await world.until(lambda: stored(owner, "own"))
+            steps = owner.run.training.steps
+            await world.until(lambda: owner.exit_code == 0, 3000)
+            assert not stored(owner, "own")
+            assert len(stored(owner, "outer")) == 1
+            assert exported_step(Path("model.safetensors"), owner_run(owner)) == steps
+        assert len(list(owner.state_dir.glob("runs/*"))) == 1
+
+    def owner_run(owner):
+        (run,) = stored_runs(owner.state_dir)
+        return run.spec
+
+    monkeypatch.setattr("murmura.swarm.collective.mode._LARGE_BYTES", 0)
     play(scenario)

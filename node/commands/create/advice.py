@@ -11,11 +11,12 @@ from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.drafting import default_rate
 from murmura.node.commands.create.faster_mode import faster_mode_warning
 from murmura.node.commands.create.findings import Dataset, Findings
-from murmura.node.commands.create.job_time import duration_advice
+from murmura.node.commands.create.job_time import duration_advice, whole_job_seconds
 from murmura.node.commands.create.length import describe_passes
 from murmura.node.commands.create.members import efficiency_advice
 from murmura.node.commands.create.rehearsal import rehearsal_advice
 from murmura.node.commands.create.streamed import streaming_advice
+from murmura.node.modes import info_of
 from murmura.node.stored.forecast.disk import DiskUse
 from murmura.node.stored.forecast.memory import largest_need, mapped_bytes
 from murmura.protocols.notes import Note, Topic
@@ -47,7 +48,7 @@ def advice_on(run: RunSpec, choices: Choices, found: Findings) -> Iterator[Note]
     yield from _optimizer_advice(run, choices, found)
     yield from _validation_advice(run, data)
     yield from duration_advice(run, choices, found)
-    yield from _disk_advice(run, found)
+    yield from _disk_advice(run, choices, found)
     yield from streaming_advice(run, choices, found)
     yield from _busy_gpu_warning(run, found)
     yield from efficiency_advice(run, choices, found)
@@ -113,11 +114,14 @@ def _optimizer_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterat
         )
 
 
-def _disk_advice(run: RunSpec, found: Findings) -> Iterator[Note]:
+def _disk_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[Note]:
     if (model := run.model.transformer) is None:
         return
     mapped = mapped_bytes(run, found.machine.memory)
-    use = DiskUse.of(run, model, found.machine.checkpoints_kept, mapped_bytes=mapped)
+    nodes = info_of(run.mode).nodes_to_start(run) if info_of(run.mode).estimate else 1
+    seconds = whole_job_seconds(run, choices.hardware(found.machine), nodes)
+    kept = found.machine.checkpoints_kept
+    use = DiskUse.of(run, model, kept, mapped_bytes=mapped, seconds=seconds)
     yield Topic.DISK.summary(
         f"Disk: about {size_text(use.state_bytes)} for the run,"
         f" and up to {size_text(use.result_bytes)} for the result"

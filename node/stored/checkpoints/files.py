@@ -198,9 +198,14 @@ class CheckpointFiles:
 
     # --- deleting ---
 
-    async def prune(self, needed: Collection[str], unaligned: Collection[str]) -> None:
+    async def prune(
+        self, needed: Collection[str], unaligned: Collection[str], kept: int = 0
+    ) -> None:
         """Delete the expired checkpoints. See `expired` for the arguments."""
-        await trio.to_thread.run_sync(self._forget_old, needed, unaligned, limiter=self._writing)
+        kept = kept or self._config.checkpoints_kept
+        await trio.to_thread.run_sync(
+            self._forget_old, needed, unaligned, kept, limiter=self._writing
+        )
 
     async def forget(self, part: str) -> None:
         self._sizes.pop(part, None)
@@ -228,12 +233,12 @@ class CheckpointFiles:
             for path in self._folder.rglob(f"*{PARTIAL_SUFFIX}"):
                 path.unlink()
 
-    def _forget_old(self, needed: Collection[str], unaligned: Collection[str]) -> None:
+    def _forget_old(self, needed: Collection[str], unaligned: Collection[str], kept: int) -> None:
         """In a thread. Never raises, so writes proceed; failed deletions are retried after the next."""
         try:
             gone: Sequence[Checkpoint] = expired(
                 self._here,
-                kept=self._config.checkpoints_kept,
+                kept=kept,
                 age_max_s=self._config.checkpoints_kept_days * _DAY_S,
                 now_unix_s=unix_s(),
                 needed=needed,

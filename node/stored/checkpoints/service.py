@@ -267,6 +267,14 @@ class Checkpoints:
         self._problems.forget(part)
         await self._files.forget(part)
 
+    async def conclude(self, final: Sequence[Part], *, unused: str) -> None:
+        """If the final parts are stored, keep only them and the older ones for rewinds."""
+        is_default = self._config.checkpoints_kept == NodeConfig().checkpoints_kept
+        if final and all(map(self._files.has, final)):
+            await self.forget(unused)
+            if is_default:
+                await self._files.prune(self._retained, frozenset(self._unaligned), kept=1)
+
     async def abandon(self, part: Part, compute: ComputeThread, *, steps: int) -> Abandoned:
         """Write a part where it is neither resumed nor expires. The result says whether that worked. Never raises."""
         item = Abandoned(part.version, steps)

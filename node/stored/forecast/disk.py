@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Final
 
@@ -10,10 +11,13 @@ from murmura.node.modes import info_of
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.model import Transformer
 from murmura.swarm.inputs.models import footprint
+from murmura.swarm.runtime.state.cadence import spacing_s
 
 _VALUE_BYTES: Final = 4
 _FURTHER_CHECKPOINTS: Final = 2
 """Besides the newest, a node retains earlier ones, and it writes before it deletes."""
+_UNTIMED_CHECKPOINTS: Final = 2
+"""One follows the first step, and one the last."""
 _ROUND_VECTORS: Final = 4
 """The outer gradient, the parameters with which a mean is tested, a new best model until it is
 written, and the 4-bit means of seven rounds for an absent member."""
@@ -30,14 +34,29 @@ class DiskUse:
 
     @classmethod
     def of(
-        cls, run: RunSpec, model: Transformer, checkpoints_kept: int, *, mapped_bytes: int = 0
+        cls,
+        run: RunSpec,
+        model: Transformer,
+        checkpoints_kept: int,
+        *,
+        mapped_bytes: int = 0,
+        seconds: float = math.inf,
     ) -> DiskUse:
-        """`mapped_bytes` are those of the layers that a node streams."""
+        """Forecast the peak.
+
+        Args:
+          mapped_bytes: those of the layers that a node streams.
+          seconds: the job's time, in which it may not write all the checkpoints that it would keep.
+        """
         whole = footprint.whole(model)
         trained = _VALUE_BYTES * footprint.trained_parameters(model, whole)
-        hosted = (checkpoints_kept + _FURTHER_CHECKPOINTS) * checkpoint_bytes(run, model)
-        if not (stages := info_of(run.mode).stages(run)):
-            hosted += (checkpoints_kept + 1) * footprint.OUTER_VECTORS * trained
+        stages = info_of(run.mode).stages(run)
+        own = checkpoint_bytes(run, model)
+        shared = 0 if stages else footprint.OUTER_VECTORS * trained
+        interval_s = spacing_s(NodeConfig().checkpoint_every_s, (own + shared) // max(1, stages))
+        written = _UNTIMED_CHECKPOINTS + int(min(seconds / interval_s, checkpoints_kept))
+        hosted = min(written, checkpoints_kept + _FURTHER_CHECKPOINTS) * own
+        hosted += min(written, checkpoints_kept + 1) * shared
         if outer := outer_file_bytes(run, model):  # with a copy that is sent or received
             hosted += 2 * outer + _ROUND_VECTORS * trained
             hosted += _older_bytes(run, checkpoint_bytes(run, model) + outer)
