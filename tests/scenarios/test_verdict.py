@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import trio
@@ -136,6 +137,10 @@ def test_the_model_is_saved_before_its_score(monkeypatch, is_interrupted):
         assert "## Answers" in card.read_text()
         assert weights.read_bytes() == saved
         assert is_interrupted or weights.stat().st_mtime_ns == written
+        with mock.patch("murmura.node.stored.exports.checkpoints.export_checkpoints", None):
+            await owner.output("export copied")  # from the saved adapters, which needs no library
+        assert Path("copied", weights.name).read_bytes() == saved
+        assert Path("copied", card.name).read_text() == card.read_text()
 
     monkeypatch.setattr(Job, "_save", save_and_wait)
     monkeypatch.setattr(Run, "write_data", write_data)

@@ -15,7 +15,8 @@ from typing import Any
 from murmura.node.errors import NodeError, file_error
 from murmura.node.stored.exports.destination import check_destination, exported_step, fingerprint
 from murmura.protocols.run import RunSpec
-from murmura.swarm.inputs.model_files.folder import ADAPTER_CONFIG, is_gguf
+from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.model_files.folder import ADAPTER_CONFIG, is_gguf, read_json
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.results.export.facts import describe, export_facts
 from murmura.swarm.runtime.state.inventory import StoredRun
@@ -49,9 +50,14 @@ class CollectedModel:
         return not is_converted and is_gguf(path) == is_gguf(self.path)
 
     def can_stand_for(self, path: Path, options: ExportOptions) -> bool:
-        """Tell whether a new export would equal it: adapters that name their base on the Hub."""
-        is_portable = self.run.model.published and (self.path / ADAPTER_CONFIG).exists()
-        return bool(is_portable) and self.has_format_of(path, options) and not os.path.lexists(path)
+        """Tell whether a new export would equal it: adapters that still name their base correctly."""
+        try:
+            base = str(read_json(self.path / ADAPTER_CONFIG).get("base_model_name_or_path") or "")
+        except DataError:
+            return False
+        has_moved = Path(base).is_absolute() and base != self.run.model.folder
+        is_wanted = self.has_format_of(path, options) and not os.path.lexists(path)
+        return is_wanted and bool(base) and not has_moved
 
     def copy_to(self, path: Path) -> dict[str, Any]:
         """Return the facts of `write_export`. Raises NodeError."""
