@@ -36,6 +36,15 @@ class ConfigError(NodeError):
     exit_code = exit_codes.CONFIG
 
 
+class SettingError(ConfigError):
+    """A new value of one setting is refused. `problem` follows the setting's name or label."""
+
+    def __init__(self, key: str, problem: str, hint: str = "") -> None:
+        super().__init__(f"not changed: {key} {problem}", hint)
+        self.key = key
+        self.problem = problem
+
+
 class IdentityTakenError(ConfigError):
     """An older node is running with the same identity."""
 

@@ -33,7 +33,9 @@ RIVAL_S: Final = 4.0
 UNPLUGGED_S: Final = 60.0
 """Briefly unplugging the machine should not trigger a handover."""
 MINUTES: Final = 24 * 60
-_HOURS: Final = re.compile(r"([01]?\d|2[0-4])(?::([0-5]\d))?-([01]?\d|2[0-4])(?::([0-5]\d))?")
+_TIME: Final = r"([01]?\d|2[0-4])(?::([0-5]\d))?"
+_HOURS: Final = re.compile(rf"{_TIME}\s*(?:[-\u2010-\u2015\u2212]|to)\s*{_TIME}")
+"""Phones and word processors replace a hyphen with other dashes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,23 +186,30 @@ class Pausing:
         if facts.now_unix_s >= (self._waived_until_unix_s or 0.0):
             self._waived_until_unix_s = None
         if self._asked:
-            return "asked by `murmura pause`"
+            return "at your request"
         if facts.is_allowance_used:
-            return "this month's traffic allowance is used up (traffic_gb_month)"
+            return "this month's traffic allowance is used up"
         if facts.rest:
             return facts.rest
         has_hours = self._waived_until_unix_s is None and not facts.ignores_hours
         if has_hours and self.minutes_until_allowed(facts.minute):
-            return "outside of schedule_hours"
+            return "outside of its hours"
         if self._is_unplugged(facts):
-            return "the machine is on battery power (schedule_on_battery)"
-        if self.rival:
+            return "the machine is on battery power"
+        if self.rival and facts.rival:
             return self.rival
-        if self._busy:
-            return (
-                f"other programs keep more than {self._idle_load:g} cores busy (schedule_idle_load)"
-            )
+        if self._busy and self._other_since_s is None:
+            return f"other programs keep more than {self._idle_load:g} cores busy"
+        if self.rival or self._busy:
+            return "other programs needed this machine a moment ago"
         return None
+
+    @property
+    def free_s(self) -> float | None:
+        """When the pause for other programs ends, if they have ended or calmed down."""
+        since = [self._rival_changed_s] * bool(self.rival) + [self._other_since_s] * self._busy
+        known = [each for each in since if each is not None]
+        return max(known) + FREE_S if known and known == since else None
 
     def _is_unplugged(self, facts: Facts) -> bool:
         """Return whether the machine has been on battery for a while. Plugging it in resets this at once."""

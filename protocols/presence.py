@@ -24,13 +24,15 @@ from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.names import MachineName
 from murmura.protocols.pausing import Hours
 from murmura.protocols.schema import Range, Size
+from murmura.protocols.validation import Validation
 
 SERVICE: Final = "presence"
-HOURS_SERVICE: Final = "hours"
+DETAILS_SERVICE: Final = "details"
 PROBLEM_MAX: Final = 300
+DATA_NAME_MAX: Final = 255
 PEERS_MAX: Final = 256
 PING_EVERY_S: Final = 6.0
-HOURS_EVERY_S: Final = 600.0
+DETAILS_EVERY_S: Final = 600.0
 REWORD_S: Final = 60.0
 """The interval between reports that differ only in a problem's text, which may count seconds."""
 ABSENT_S: Final = 600.0
@@ -56,14 +58,18 @@ class Update:
 
 
 @dataclass(frozen=True, slots=True)
-class HoursRequest:
-    """Asks a member for its `Schedule`. Earlier releases would refuse a further key in a report."""
+class DetailsRequest:
+    """Asks a member for its `Details`. Earlier releases would refuse a further key in a report."""
 
 
-@dataclass(frozen=True, slots=True)
-class Schedule:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Details:
     hours: Annotated[tuple[Hours, ...], Size(0, 16)] = ()
     """When the member trains, in UTC; empty for any time."""
+    validation: Validation | None = None
+    """Its latest one, if all members validate on the same data."""
+    data_name: Annotated[str, Size(0, DATA_NAME_MAX)] = ""
+    """The name of its operator's copy, if it lets members download that."""
 
 
 @dataclass(slots=True)
@@ -74,7 +80,8 @@ class _Peer:
     is_silent: bool = False
     pinged_s: float = -math.inf
     asked_s: float = -math.inf
-    """When it was last asked for its hours."""
+    """When it was last asked for its details."""
+    validation: Validation | None = None
     sent: Update | None = None
     """The last update, unless it has failed or the peer has lost it."""
     sent_s: float = -math.inf
@@ -199,12 +206,22 @@ class PresenceTable:
         return peer
 
     def take_question(self, now_s: float) -> PeerID | None:
-        """Return the member to ask for its hours: after its state has changed, and now and then."""
+        """Return the member to ask for its details: after its state has changed, and now and then."""
         peer = min(self.reports, key=lambda peer: self._peers[peer].asked_s, default=None)
-        if peer is None or now_s < self._peers[peer].asked_s + HOURS_EVERY_S:
+        if peer is None or now_s < self._peers[peer].asked_s + DETAILS_EVERY_S:
             return None
         self._peers[peer].asked_s = now_s
         return peer
+
+    def answered(self, peer: PeerID, details: Details) -> None:
+        if (its := self._peers.get(peer)) is not None:
+            its.validation = details.validation
+
+    def validation_until(self, step: int) -> Validation | None:
+        """Return the latest validation that a member has reported for this step or an earlier one."""
+        reported = (its.validation for its in self._peers.values())
+        usable = (each for each in reported if each and each.step <= step)
+        return max(usable, key=lambda each: each.step, default=None)
 
     def pinged(self, peer: PeerID, *, answered: bool) -> None:
         if (its := self._peers.get(peer)) is not None:

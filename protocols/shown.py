@@ -59,6 +59,12 @@ def size_text(byte_count: float) -> str:
     return f"{byte_count / 1e9:,.1f} GB" if byte_count >= 1e9 else f"{byte_count / 1e6:.1f} MB"
 
 
+def parameters_text(count: int) -> str:
+    """`0.66M`, `135M`, `1.7B`."""
+    millions = count / 1e6
+    return f"{millions / 1e3:.1f}B" if millions >= 1e3 else f"{millions:.{2 * (millions < 10)}f}M"
+
+
 def listed(names: Sequence[str], most: int = 4) -> str:
     """Return `a, b and 7 more`."""
     more = f" and {len(names) - most:,} more" if len(names) > most else ""

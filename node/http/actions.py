@@ -9,10 +9,11 @@ from typing import Any, Final
 from quart import abort, request
 from quart_trio import QuartTrio
 
-from murmura.node.errors import NodeError
+from murmura.node.errors import NodeError, SettingError
 from murmura.node.http.server import REQUEST_S
 from murmura.node.machine.control.messages import REQUEST_BYTES_MAX, Request
 from murmura.node.machine.control.server import Handler
+from murmura.node.machine.host.hints import complete_hints
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.schema import SchemaError, decode
 from murmura.protocols.status.node import NodeStatus
@@ -44,5 +45,7 @@ def add_actions(
             abort(503)
         try:
             return await commands[name](asked.params), 200
+        except SettingError as error:
+            return {"reason": error.problem, "hint": error.hint, "setting": error.key}, 422
         except NodeError as error:
-            return {"reason": error.reason, "hint": error.hint}, 422
+            return {"reason": error.reason, "hint": complete_hints(error.hint)}, 422

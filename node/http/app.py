@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from importlib import resources
 from typing import Any, Final
 
@@ -15,9 +15,11 @@ from werkzeug.exceptions import HTTPException
 
 from murmura.node.http.access import Access, Asked
 from murmura.node.http.actions import add_actions
+from murmura.node.http.farewell import Farewell
 from murmura.node.http.metrics import Metrics
 from murmura.node.http.redaction import redacted
 from murmura.node.machine.control.server import Handler
+from murmura.node.machine.host.hints import complete_hints
 from murmura.node.stored.status_view.view import view_of
 from murmura.protocols.status.node import NodeStatus, RunHistory
 
@@ -62,6 +64,7 @@ class Shown:
     alive: Problem
     ready: Problem
     started: Problem
+    farewell: Farewell = field(default_factory=Farewell)
     may_show_text: Callable[[], bool] = lambda: True
     """If not, even the holder of the token gets the redacted status."""
 
@@ -77,24 +80,31 @@ def build_app(shown: Shown, access: Access, *, cookie: str) -> QuartTrio:
     def is_trusted() -> bool:
         return shown.may_show_text() and access.trusts(current_request(cookie))
 
-    def status() -> NodeStatus:
-        report = shown.status()
-        return report if is_trusted() else redacted(report)
+    def present(report: NodeStatus) -> dict[str, Any]:
+        if is_trusted():
+            return _with_view(report)
+        report = redacted(report)  # first, so that the view cannot reveal more
+        return {**report, "view": asdict(view_of(report))}
 
     _for_machines(app, shown, is_trusted)
     _page_files(app, cookie)
-    _page_data(app, status, shown.history)
+    _page_data(app, present, shown.status, shown.history, shown.farewell)
     return app
 
 
 def build_control_app(
-    *, status: StatusSource, history: HistorySource, commands: Mapping[str, Handler], secret: str
+    *,
+    status: StatusSource,
+    history: HistorySource,
+    farewell: Farewell,
+    commands: Mapping[str, Handler],
+    secret: str,
 ) -> QuartTrio:
     """Return the control page. All but its static files need the secret as a Bearer token."""
     hint = "open the link that `murmura status --page` prints"
     app = _guarded_app(Access(token=secret, public=frozenset(_PAGE), token_hint=hint), cookie="")
     _page_files(app, cookie="")
-    _page_data(app, lambda: {**status(), "has_controls": True}, history)
+    _page_data(app, lambda s: _with_view({**s, "has_controls": True}), status, history, farewell)
     add_actions(app, commands, status)
     return app
 
@@ -196,15 +206,38 @@ def _page_files(app: QuartTrio, cookie: str) -> None:
         return response
 
 
-def _page_data(app: QuartTrio, read_status: StatusSource, read_history: HistorySource) -> None:
+def _page_data(
+    app: QuartTrio,
+    present: Callable[[NodeStatus], dict[str, Any]],
+    read_status: StatusSource,
+    read_history: HistorySource,
+    farewell: Farewell,
+) -> None:
     @app.get("/api/status")
     async def status() -> Response:
-        report = read_status()  # already redacted, so that the view cannot reveal more
-        return _json({**report, "view": asdict(view_of(report))})
+        return _json(present(read_status()))
+
+    @app.get("/api/end")
+    async def end() -> Response:
+        last = await farewell.take()
+        return _json(last and {**present(last), "history": read_history()})
 
     @app.get("/api/history")
     async def history() -> Response:
         return _json(read_history())
+
+
+def _with_view(report: NodeStatus) -> dict[str, Any]:
+    """Add the view. Its commands name this node's state directory, as those in a terminal do."""
+    view = asdict(view_of(report))
+    activity = view["activity"]
+    for key in ("idle_reason", "waiting_for"):
+        activity[key] = complete_hints(activity[key])
+    view["answers_advice"] = complete_hints(view["answers_advice"])
+    for item in (*view["notices"], *view["result"], *view["findings"], *view["membership"]):
+        if not item.get("is_quoted"):
+            item["text"] = complete_hints(item["text"])
+    return {**report, "view": view}
 
 
 def _text(text: str, status: int) -> Response:

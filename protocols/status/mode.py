@@ -36,6 +36,8 @@ class ProgressStatus(TypedDict, total=False):
 
 
 class ValidationStatus(TypedDict, total=False):
+    held_out_step: int | None
+    """The step of `held_out_loss`."""
     initial_held_out_loss: float | None
     best_held_out_loss: float | None
     best_step: int | None

@@ -33,6 +33,17 @@ class LifeStatus(TypedDict):
     delay: NotRequired[str | None]
 
 
+class ResultStatus(TypedDict):
+    """The outcome of a finished run."""
+
+    path: str | None
+    """Where a job has saved the model. The step and the validation loss are that model's."""
+    step: int | None
+    loss: float | None
+    advice: str | None
+    """The next command."""
+
+
 class RunStatus(TypedDict):
     """Most values are None until the node has fetched its run."""
 
@@ -41,12 +52,14 @@ class RunStatus(TypedDict):
     mode: str | None
     model: NotRequired[str | None]
     data: NotRequired[str | None]
+    steps: NotRequired[int | None]
     private: bool
     seconds_left: NotRequired[int | None]
     tokens_per_sample: NotRequired[float | None]
     learning_rate: NotRequired[float | None]
     applying: NotRequired[int | None]
     """The number of an amendment for which the members are regrouping."""
+    result: NotRequired[ResultStatus | None]
 
 
 class ComputingStatus(TypedDict):
@@ -211,6 +224,6 @@ class NodeStatus(TypedDict):
     limits: LimitsStatus
     services: Sections
     history: NotRequired[RunHistory]
-    """Added by `murmura status --watch`."""
+    """Added by `murmura status --watch`, and to the last status of a page."""
     has_controls: NotRequired[bool]
     """Added by the control page."""

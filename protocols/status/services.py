@@ -79,6 +79,8 @@ class PausingSection(AllowanceStatus):
     outside_hours: NotRequired[bool]
     hours_waived: NotRequired[bool]
     hours: NotRequired[list[str]]
+    warnings: NotRequired[list[str]]
+    """About the rules that cannot work on this machine."""
 
 
 class PunchingSection(ServiceSection):
@@ -139,6 +141,8 @@ class SelfReportRow(MemberRow):
 class LastContactRow(MemberRow):
     seconds_ago: int
     may_be_further: bool
+    has_stopped: NotRequired[bool]
+    """It has announced its stop, and is not merely out of reach."""
 
 
 class LeftRow(MemberRow):
@@ -150,6 +154,11 @@ class HoursRow(MemberRow):
     """Pairs of the minutes of the day at which the member starts and stops training."""
 
 
+class ValidationRow(TypedDict):
+    step: int
+    loss: float
+
+
 class PresenceSection(ServiceSection):
     reports: list[SelfReportRow]
     absent: list[MemberRow]
@@ -158,6 +167,8 @@ class PresenceSection(ServiceSection):
     hours: NotRequired[list[HoursRow]]
     responding: NotRequired[int]
     others_left: NotRequired[bool]
+    validation: NotRequired[ValidationRow | None]
+    """The latest that a member has reported."""
 
 
 class TeamSection(ServiceSection):
@@ -266,3 +277,7 @@ class DutiesSection(ServiceSection):
 class HistorySection(ServiceSection):
     file: str
     problem: str | None
+    step: NotRequired[int | None]
+    loss: NotRequired[float | None]
+    validation: NotRequired[ValidationRow | None]
+    """These are the last on record, which a paused node also knows."""

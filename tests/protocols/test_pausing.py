@@ -26,7 +26,7 @@ def test_a_pause_lasts_until_it_is_taken_back() -> None:
     pausing = Pausing()
     assert pausing.observe(facts(0)) is None
     pausing.ask(None)
-    assert pausing.observe(facts(1)) == "asked by `murmura pause`"
+    assert pausing.observe(facts(1)) == "at your request"
     pausing.take_back()
     assert pausing.observe(facts(2)) is None
 
@@ -47,7 +47,7 @@ def test_a_pause_for_a_time_ends_by_itself_also_over_a_restart() -> None:
 def test_outside_of_its_hours_a_node_rests(text: str, inside: int, outside: int) -> None:
     pausing = Pausing([hours_from_text(text)])
     assert pausing.observe(facts(0, minute=inside)) is None
-    assert pausing.observe(facts(1, minute=outside)) == "outside of schedule_hours"
+    assert pausing.observe(facts(1, minute=outside)) == "outside of its hours"
 
 
 def test_hours_may_span_midnight() -> None:

@@ -15,7 +15,9 @@ from testkit.world.world import play
 
 pytestmark = pytest.mark.slow
 
-_ALARMS = re.compile("alone since|--force|has all files|trained further|lost its host|no host")
+_ALARMS = re.compile(
+    "alone (since|for)|--force|has all files|trained further|lost its host|no host"
+)
 
 
 async def training(world, kind, steps, flags=""):

@@ -135,6 +135,46 @@ def test_the_last_member_is_isolated_unless_the_other_has_left_for_good(how):
     play(scenario)
 
 
+def test_the_owner_trains_on_without_an_alarm_after_a_lender_has_stopped():
+    async def scenario(world):
+        a, b = await training(world, "collective", a="", b="")
+        await b.output("stop")
+        await trio.sleep(3)
+        for _ in range(45):
+            await trio.sleep(2)
+            seen = view(a)
+            assert (seen.activity.word, seen.figures.members, seen.notices) == ("training", 1, ())
+
+    play(scenario)
+
+
+def test_a_member_that_joins_late_shows_the_runs_latest_validation_loss():
+    async def scenario(world):
+        keys = {"training.steps": 500, "training.evaluate_every": 100}
+        run = Run(world, KINDS["collective"].with_keys(keys))
+        [a] = await run.start(a="")
+        await world.until(lambda: view(a).figures.validation_step)
+        await run.join(b := world.node("b"), a)
+        await world.until(lambda: b.step > 100)
+        theirs, own = view(a).figures, view(b).figures
+        assert b.status()["services"]["collective"]["held_out_step"] == 0
+        assert (own.validation_step, own.validation_loss) == (100, theirs.validation_loss)
+
+    play(scenario)
+
+
+@pytest.mark.guard
+def test_a_member_with_its_own_data_tells_neither_its_name_nor_its_loss():
+    async def scenario(world):
+        nodes = await training(world, "routed", a="", b="")
+        await trio.sleep(700)
+        for node in nodes:
+            assert node.status()["services"]["presence"]["validation"] is None
+            assert node.participation.reported_data == ""
+
+    play(scenario)
+
+
 def test_a_pipeline_waits_for_a_paused_host_and_a_short_pause_does_not_hang():
     async def scenario(world):
         keys = {"training.steps": 500, "pipeline.copies": '"never"'}

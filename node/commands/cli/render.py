@@ -66,6 +66,7 @@ def notice_text(notice: Notice) -> str:
 
 def _progress(view: StatusView) -> Iterator[Fact]:
     yield Fact("training", view.activity.summary)
+    yield from view.result
     yield Fact("computing", view.computing)
     yield Fact("loss", ", ".join(_losses(view.figures)))
     yield Fact("answers", view.answers)
@@ -84,6 +85,7 @@ def _swarm(view: StatusView) -> Iterator[Fact]:
     yield from view.membership
     yield from view.lending
     yield Fact("run", f"{view.run_name} {view.run_id} {view.mode}".rstrip())
+    yield from view.sources
     word = view.activity.word
     if sys.stdout.isatty():
         word = click.style(word, fg=COLOURS[view.activity.tone], bold=True)
@@ -94,7 +96,8 @@ def _losses(figures: ProgressFigures) -> Iterator[str]:
     if figures.loss is not None:
         yield f"{figures.loss:.4g}"
     if figures.validation_loss is not None:
-        yield f"validation loss {figures.validation_loss:.4g}"
+        step = "" if figures.validation_step is None else f" at step {figures.validation_step:,}"
+        yield f"validation loss {figures.validation_loss:.4g}{step}"
     if figures.initial_loss is not None:
         yield f"initial {figures.initial_loss:.4g}"
     if figures.best_loss is not None:

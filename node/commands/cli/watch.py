@@ -187,6 +187,7 @@ def _facts(view: StatusView) -> Iterator[Text]:
             (f" (step {sample.step:,})", "dim"),
         )
     facts = (
+        *view.result,
         Fact("computing", view.computing),
         Fact("answers", view.answers),
         *view.work,

@@ -8,7 +8,7 @@ from typing import Final
 from murmura.node.modes import info_of
 from murmura.protocols.notes import Level, Note, Topic
 from murmura.protocols.run import RunSpec
-from murmura.protocols.shown import counted, shown
+from murmura.protocols.shown import counted, parameters_text, shown
 
 _LINES: Final = (
     (Topic.ROWS, Topic.COLUMNS, Topic.VALIDATION, Topic.EXAMPLE),
@@ -27,9 +27,7 @@ def describe_run(run: RunSpec, model: str = "") -> str:
     steps = counted(run.training.steps, "step")
     if (sizes := run.model.transformer) is None:
         return f"a model for {steps}"
-    millions = sizes.parameters / 1e6
-    size = f"{millions / 1e3:.1f}B" if millions >= 1e3 else f"{millions:.{2 * (millions < 10)}f}M"
-    name = shown(model) or f"a model with {size} parameters"
+    name = shown(model) or f"a model with {parameters_text(sizes.parameters)} parameters"
     if run.model.lora is None:
         experts = ", with 16-bit experts" if run.has_lean_experts else ""
         return f"all weights of {name}{experts}, for {steps}"

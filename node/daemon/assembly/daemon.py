@@ -33,6 +33,7 @@ from murmura.node.daemon.monitoring import terminal
 from murmura.node.daemon.monitoring.brief import Brief
 from murmura.node.daemon.monitoring.disclosure import disclose, stop_warning
 from murmura.node.daemon.monitoring.heartbeat import beat, watch_health
+from murmura.node.daemon.monitoring.status import last_status
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.team.service import TeamService
 from murmura.node.daemon.team.skipping import skip_if_unfit
@@ -242,6 +243,7 @@ async def serve(
             participation = assemble(startup, lifecycle, network, rng)
             machine = participation.machine
             machine.overtime = overtime
+            participation.is_to_save = job is not None and job.export is not None
             assembled(participation)
             punching = Punching(machine, participation.caller)
             await serve_public(participation, punching)
@@ -380,12 +382,16 @@ async def _work(
         if job is not None:
             services.start_soon(job.run, participation, partial(_has_queue, participation))
         await machine.lifecycle.drain_asked.wait()
+        participation.had_finished = bool(participation.progress().finished)
         await _drain(participation, supervisor)
         devices = machine.services.find(Devices)
         of_devices = devices.unstored if devices else tuple
         if await wait_until_stored(machine, participation.checkpoints, of_devices):
             await _drain(participation, supervisor)  # the last attempt, which settles what is lost
-        participation.had_finished = bool(participation.progress().finished)
+        participation.had_finished |= bool(participation.progress().finished)
+        if participation.farewell.is_awaited and not machine.lifecycle.starts_again:
+            failure = machine.fatal or (job.failure if job else None)
+            await participation.farewell.give(last_status(participation, failure))
         services.cancel_scope.cancel()
 
 

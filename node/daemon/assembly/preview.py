@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import signal
 import statistics
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -64,7 +65,7 @@ def preview(
     with prepared(helper) as startup:
         visit = partial(_visit, startup, heard, follows=effective.config.follow)
         try:
-            (run_loop or trio.run)(visit)
+            (run_loop or partial(trio.run, _until_interrupted))(visit)
         except BaseExceptionGroup as group:
             if group.subgroup(KeyboardInterrupt):
                 raise KeyboardInterrupt from group
@@ -94,10 +95,26 @@ def _later_run(paths: Paths, run_id: RunID) -> RunSpec:
         raise NodeError(f"the team has moved to a later run: {error.reason}") from error
 
 
+async def _until_interrupted(visit: Callable[[], Awaitable[bool]]) -> bool:
+    """Python's own handler is off if SIGINT was ignored at startup, and a finalizer may swallow it."""
+
+    async def interrupt(received: AsyncIterator[int]) -> None:
+        await anext(received)
+        raise KeyboardInterrupt
+
+    with trio.open_signal_receiver(signal.SIGINT) as received:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(interrupt, received)
+            await visit()
+            nursery.cancel_scope.cancel()
+    return False
+
+
 async def _visit(startup: Startup, heard: _Heard, *, follows: bool, **seams: Any) -> bool:
     async with trio.open_nursery() as nursery:
 
         def opened(participation: Participation) -> None:
+            participation.is_previewing = True
             nursery.start_soon(_fetch_and_stop, participation, heard)
             nursery.start_soon(partial(_stop_if_moved, participation, follows=follows))
 

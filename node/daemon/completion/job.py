@@ -14,7 +14,7 @@ import trio
 from murmura.node.daemon.completion.delivery import Delivery
 from murmura.node.daemon.completion.service import Completion
 from murmura.node.daemon.participation.crediting import ask_members
-from murmura.node.daemon.participation.participation import Participation
+from murmura.node.daemon.participation.participation import Participation, Saved
 from murmura.node.daemon.training.service import TrainingService, training_of
 from murmura.node.errors import ConfigError, NodeError, UndeliveredError
 from murmura.node.machine.host.config import NodeConfig
@@ -143,6 +143,10 @@ class Job:
             await completion.wait_for_other_result()
             await self._complete(participation, completion, has_queue)
 
+    @property
+    def failure(self) -> NodeError | None:
+        return self._failure
+
     def require_done(self) -> None:
         """After the node has stopped, raise NodeError unless the job is complete."""
         if self._failure is not None:
@@ -160,6 +164,10 @@ class Job:
         if self.export is not None and not await trio.to_thread.run_sync(is_exported):
             delivery.load_for_export()
             return
+        if self.export is not None:
+            step = await trio.to_thread.run_sync(exported_step, self.export, participation.run)
+            steps = participation.run.training.steps
+            participation.saved = Saved(path=self.export, steps=steps, step=step)
         self._is_done = True
         if self.exits:
             await self._exit_once_delivered(participation, delivery)
@@ -296,4 +304,5 @@ async def _export(
     for warning in warnings:
         log.warning("%s", warning)
     log.info("exported: %s", path, extra=DETAIL)
+    participation.saved = Saved(path=path, steps=participation.run.training.steps, step=step)
     return step

@@ -27,8 +27,10 @@ from murmura.node.machine.control.server import Handler, Params
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.logs import utc_text
 from murmura.node.machine.host.page_link import page_link
+from murmura.node.machine.p2pd.addresses import is_relayed
 from murmura.node.machine.p2pd.overlay import on_overlay, overlay_interfaces
 from murmura.node.machine.public_address import consent_text
+from murmura.protocols.addresses import is_loopback
 from murmura.protocols.bans import BAN_S
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
@@ -142,11 +144,19 @@ class _Commands:
             "join_command": command.short_text(invite.to_text()),
             "note": command.note or None,
             "reach": replying.reach_of(invite),
+            "is_loopback": all(map(is_loopback, invite.addresses)),
+            "own_addresses": [a for a in invite.addresses if a in addresses and not is_relayed(a)],
             "internet": self._machine.config.internet,
             "internet_consent": consent_text(self._machine.config),
         }
 
     async def page(self, params: Params) -> dict[str, Any]:
+        if self._participation.is_previewing:
+            raise ControlError(
+                "not-now",
+                "this node is still waiting for a member of the run to answer",
+                "its terminal prints the link once it has joined",
+            )
         if not (self._machine.config.page and (link := page_link(self._machine.paths.state_dir))):
             raise ControlError(
                 "not-now", "this node serves no control page", "start it with `murmura run --page`"

@@ -10,14 +10,14 @@ from typing import Any, Final
 from murmura.node.daemon.devices.division import Division
 from murmura.node.daemon.monitoring.status import SCHEMA_VERSION
 from murmura.node.daemon.participation.participation import Participation
-from murmura.node.errors import ControlError, NodeError
+from murmura.node.errors import ControlError, NodeError, SettingError
 from murmura.node.machine.control.server import Handler, Params
 from murmura.node.machine.host.changes import CHANGEABLE
 from murmura.node.machine.host.changing import parse_changes, store_changes
-from murmura.node.machine.host.config import EffectiveSettings, with_changes
+from murmura.node.machine.host.config import EffectiveSettings, NodeConfig, with_changes
 from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.machine.lifecycle.hub_limits import node_client
-from murmura.node.stored.forecast.memory import check_fits
+from murmura.node.stored.forecast.memory import check_fits, least_limit_mb
 from murmura.protocols.schema import encode
 
 log = logging.getLogger(__name__)
@@ -61,13 +61,23 @@ class LiveSettings:
         if len(texts) < len(params):
             raise ControlError("bad-params", "each value must be text")
         values = parse_changes(texts)
-        if "memory_max_mb" in values and (run := self._participation.membership.spec):
-            check_fits(run, replace(self._config, **values))  # or the node could not start again
+        if "memory_max_mb" in values:
+            self._check_memory(replace(self._config, **values))
         store_changes(self._started, values)
         reloads = self._apply(values)
         if "internet" in values:
             await self._machine.network.find_addresses(self._machine.config)
-        return await self._settings({}) | {"reloads": reloads}
+        await self._machine.pausing.read_rival()
+        warnings = self._machine.pausing.status()["warnings"]
+        return await self._settings({}) | {"reloads": reloads, "warnings": warnings}
+
+    def _check_memory(self, config: NodeConfig) -> None:
+        """Refuse a limit with which the node could not start again."""
+        if (run := self._participation.membership.spec) is None:
+            return
+        if config.memory_max_mb and config.memory_max_mb < (need := least_limit_mb(run, config)):
+            raise SettingError("memory_max_mb", f"is too low: this run needs at least {need:,} MB")
+        check_fits(run, config)
 
     def _apply(self, values: Mapping[str, Any]) -> bool:
         """Return whether the node has to load its model again."""

@@ -17,6 +17,7 @@ import trio
 from murmura.node.daemon.completion.delivery import Delivery
 from murmura.node.daemon.joining.replying import reach_of
 from murmura.node.daemon.monitoring.pasted_codes import accept_codes
+from murmura.node.daemon.monitoring.result import trial_command
 from murmura.node.daemon.monitoring.terminal import PAUSE_MAX_S, member_problems, present_view
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.hints import complete_hints
@@ -280,9 +281,8 @@ def usage_lines(run: RunSpec, export: Path | None, *, is_online: bool = False) -
     is_split = info_of(run.mode).stages(run) > 1
     if export is not None:
         path = _as_typed(export)
-        command = f"chat {path}" if run.data.has_roles else f'generate {path} "Some text"'
         yield f"Saved: {path}"
-        yield f"Try it: murmura {command}"
+        yield f"Try it: {trial_command(run, path)}"
     elif not is_split:
         yield "Try it with `murmura chat`, or save it with `murmura export PATH`."
     if is_split:

@@ -44,6 +44,7 @@ async def serve_page(
         app = build_control_app(
             status=lambda: build_status(participation, now_unix_s=unix_s()),
             history=partial(history_of, participation),
+            farewell=participation.farewell,
             commands=commands,
             secret=link.secret,
         )

@@ -58,6 +58,7 @@ class HttpServer:
                 alive=functools.partial(alive_problem, self._machine),
                 ready=functools.partial(ready_problem, participation),
                 started=functools.partial(started_problem, self._machine),
+                farewell=participation.farewell,
                 may_show_text=self._may_show_text,
             ),
             Access(names=names, token=token, admits_all=address.is_loopback),

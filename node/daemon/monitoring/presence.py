@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 
+from murmura.node.daemon.monitoring.sources import place_name
 from murmura.node.daemon.monitoring.status import unhealthy_reasons
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.clock import unix_s
@@ -21,12 +22,13 @@ from murmura.protocols.last_contacts import Contact, LastContacts
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.pausing import Hours, hours_from_text
 from murmura.protocols.presence import (
-    HOURS_SERVICE,
+    DATA_NAME_MAX,
+    DETAILS_SERVICE,
     PROBLEM_MAX,
     SERVICE,
-    HoursRequest,
+    Details,
+    DetailsRequest,
     PresenceTable,
-    Schedule,
     SelfReport,
     Update,
 )
@@ -39,7 +41,7 @@ from murmura.swarm.runtime.calls.rpc import Rpc
 from murmura.swarm.runtime.state.sealed import read_record, write_sealed
 
 PRESENCE: Final = Rpc(SERVICE, plain(Update), EMPTY, timeout_s=20.0)
-HOURS: Final = Rpc(HOURS_SERVICE, plain(HoursRequest), plain(Schedule), timeout_s=20.0)
+DETAILS: Final = Rpc(DETAILS_SERVICE, plain(DetailsRequest), plain(Details), timeout_s=20.0)
 WITHHELD: Final = "a problem, which `murmura status` explains on its machine"
 _TICK_S: Final = 2.0
 _PAUSE_MAX_S: Final = 1e9
@@ -71,7 +73,7 @@ class Presence:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         machine = self._machine
-        await self._endpoints.open(PRESENCE.serve(self._answer) | HOURS.serve(self._tell_hours))
+        await self._endpoints.open(PRESENCE.serve(self._answer) | DETAILS.serve(self._tell_details))
         task_status.started()
         async with trio.open_nursery() as nursery:
             while True:
@@ -84,7 +86,7 @@ class Presence:
                     nursery.start_soon(self._ping, peer)
                 peer = self.table.take_question(trio.current_time())
                 if peer is not None and not machine.rates.is_exhausted:
-                    nursery.start_soon(self._ask_hours, peer)
+                    nursery.start_soon(self._ask_details, peer)
                 await trio.sleep(_TICK_S)
 
     async def drain(self, deadline_s: float) -> None:
@@ -105,6 +107,7 @@ class Presence:
         absent = self._contacts.without(self.table.reports)
         hours = {contact.peer: contact.hours for contact in self._contacts.contacts}
         hours[self._machine.peer_id] = self._own_hours()
+        validation = self.table.validation_until(self._participation.progress().step or 0)
         return {
             "reports": [
                 {
@@ -121,6 +124,7 @@ class Presence:
                     "peer_id": str(contact.peer),
                     "seconds_ago": _seconds_since(contact),
                     "may_be_further": self._has_invited and not contact.has_stopped,
+                    "has_stopped": contact.has_stopped,
                 }
                 for contact in absent
                 if not contact.has_left
@@ -137,6 +141,7 @@ class Presence:
             ],
             "responding": self.table.responding,
             "others_left": self.table.others_left,
+            "validation": validation and {"step": validation.step, "loss": validation.loss},
         }
 
     @property
@@ -179,10 +184,10 @@ class Presence:
 
     @property
     def _is_left_to_finish(self) -> bool:
-        """Whether the others have announced their stop, and this node is to deliver the result."""
+        """Whether the others have announced their stop, and this node has begun or delivers the run."""
         contacts = self._contacts.without(self.left)
         have_stopped = bool(contacts) and all(contact.has_stopped for contact in contacts)
-        return self._machine.config.deliver and have_stopped
+        return have_stopped and (self._has_invited or self._machine.config.deliver)
 
     @property
     def _facts(self) -> set[object]:
@@ -218,18 +223,34 @@ class Presence:
     async def _ping(self, peer: PeerID) -> None:
         self.table.pinged(peer, answered=await self._machine.network.ping(peer, LAST_PING_S))
 
-    async def _ask_hours(self, peer: PeerID) -> None:
+    async def _ask_details(self, peer: PeerID) -> None:
+        participation = self._participation
         with suppress(*CALL_FAILURES):
-            schedule = await HOURS.ask(self._participation.caller, peer, HoursRequest())
-            self._contacts = self._contacts.with_hours(peer, schedule.hours)
+            details = await DETAILS.ask(participation.caller, peer, DetailsRequest())
+            self._contacts = self._contacts.with_hours(peer, details.hours)
+            self.table.answered(peer, details)
+            participation.reported_data = details.data_name or participation.reported_data
 
     def _own_hours(self) -> tuple[Hours, ...]:
         hours = map(hours_from_text, self._machine.config.schedule_hours)
         return in_utc(hours, time.localtime(unix_s()).tm_gmtoff)
 
-    @HOURS.handler
-    async def _tell_hours(self, incoming: Incoming, request: HoursRequest) -> Schedule:
-        return Schedule(self._own_hours())
+    @DETAILS.handler
+    async def _tell_details(self, incoming: Incoming, request: DetailsRequest) -> Details:
+        participation = self._participation
+        run = participation.membership.spec
+        if run is None or run.has_own_data:
+            return Details(hours=self._own_hours())
+        transfers = participation.transfers
+        is_shared = run.data.is_shareable and transfers.shares_text
+        place = transfers.data_place if is_shared else ""
+        name = shown(place_name(place, self._machine.paths.state_dir))
+        entries = participation.checkpoints.best.history.entries
+        return Details(
+            hours=self._own_hours(),
+            validation=entries[-1] if entries else None,
+            data_name=name if len(name.encode()) <= DATA_NAME_MAX else "",
+        )
 
     @PRESENCE.handler
     async def _answer(self, incoming: Incoming, update: Update) -> None:

@@ -9,33 +9,42 @@ from pathlib import Path
 from typing import Final
 
 from murmura.protocols.run import RunSpec
+from murmura.protocols.shown import parameters_text
 
 _HUB_CACHE: Final = re.compile(r"/(?:models|datasets)--([^/]+)/")
-_STORED: Final = "stored with the run"
 
 
 def model_name(run: RunSpec, state_dir: Path) -> str:
-    if origin := run.model.published:
-        return origin.name
-    if run.model.directory:
-        return _place_name(run.model.folder, state_dir)
-    return "built-in byte transformer" if run.model.transformer else "defined in code"
+    """`owner/tiny, a transformer with 135M parameters`."""
+    model = run.model
+    if (sizes := model.transformer) is None:
+        return "defined in code"
+    kind = "mixture of experts" if model.mixture else "transformer"
+    kind = kind if model.has_tokenizer else f"byte {kind}"
+    name = model.published.name if model.published else place_name(model.folder, state_dir)
+    adapters = f"adapters of rank {model.lora.rank}" if model.lora else ""
+    size = f"a {kind} with {parameters_text(sizes.parameters)} parameters"
+    return ", ".join(filter(None, (name, size, adapters)))
 
 
-def data_name(run: RunSpec, place: str, state_dir: Path) -> str | None:
-    """`place` is where the operator has put the data, or empty."""
-    if run.data.hub:
-        return run.data.hub
-    if place := place or run.data.pattern:
-        return _place_name(place, state_dir)
-    return _STORED if run.data.is_shareable else None
+def data_name(run: RunSpec, place: str, state_dir: Path, *, reported: str = "") -> str | None:
+    """Name the run's data.
+
+    Args:
+      place: where the operator has put it, or empty.
+      reported: what a member calls its copy, or empty.
+    """
+    if name := run.data.hub or place_name(place or run.data.pattern, state_dir):
+        return name
+    return (reported or "shared by the members") if run.data.is_shareable else None
 
 
 @functools.lru_cache(maxsize=8)  # a status must not wait for the disk
-def _place_name(place: str, state_dir: Path) -> str:
+def place_name(place: str, state_dir: Path) -> str:
+    """Return the name of the operator's files; empty for those that the node has made or fetched."""
     path = Path(place)
     if path.is_relative_to(state_dir):  # a download, or a link to the operator's files
         path = Path(os.path.realpath(path))
     if cached := _HUB_CACHE.search(str(path)):
         return cached[1].replace("--", "/")
-    return _STORED if not place or path.is_relative_to(state_dir.resolve()) else path.name
+    return "" if path.is_relative_to(state_dir.resolve()) else path.name

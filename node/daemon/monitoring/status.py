@@ -14,15 +14,17 @@ import trio
 from murmura.node.daemon.amendments.service import Amendments
 from murmura.node.daemon.devices.service import Devices
 from murmura.node.daemon.monitoring.liveness import alive_problem
+from murmura.node.daemon.monitoring.result import result_of
 from murmura.node.daemon.monitoring.sources import data_name, model_name
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.mode_duty import DutyService
 from murmura.node.daemon.training.service import FINAL_EVALUATION
+from murmura.node.errors import LostError, NodeError
 from murmura.node.machine.host.logs import utc_text
 from murmura.node.machine.machine import Machine
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.replies import SOFTWARE_VERSION
-from murmura.protocols.shown import counted
+from murmura.protocols.shown import counted, duration
 from murmura.protocols.status.node import (
     ComputingStatus,
     LifeStatus,
@@ -71,6 +73,16 @@ def build_status(participation: Participation, *, now_unix_s: float) -> NodeStat
     }
 
 
+def last_status(participation: Participation, failure: NodeError | None) -> NodeStatus:
+    """Return the status of a node that has drained and exits. Only what it failed at is a problem."""
+    status = build_status(participation, now_unix_s=participation.machine.clock.unix_s())
+    unsaved = participation.checkpoints.unsaved
+    errors = filter(None, (failure, LostError(unsaved) if unsaved else None))
+    problems = ["; ".join(filter(None, (error.reason, error.hint))) for error in errors]
+    status["life"]["state"] = LifecycleState.LEFT.value
+    return {**status, "healthy": not problems, "unhealthy_reasons": problems}
+
+
 def unhealthy_reasons(participation: Participation) -> list[str]:
     """Return the reasons why this node needs attention; empty if healthy (protocols.health).
 
@@ -113,7 +125,7 @@ def unhealthy_reasons(participation: Participation) -> list[str]:
 def _peers_problem(machine: Machine) -> str | None:
     state = machine.lifecycle.snapshot.state
     if state is LifecycleState.ISOLATED:
-        return f"isolated: {_peers_text(machine)}"
+        return f"isolated: alone for {duration(machine.lifecycle.alone_seconds or 0.0)}"
     if state is LifecycleState.JOINING and machine.lifecycle.since_seconds > JOINING_IS_FINE_S:
         return f"joining for {machine.lifecycle.since_seconds:.0f} s"
     return None
@@ -179,17 +191,20 @@ def _run(participation: Participation) -> RunStatus:
     run = membership.spec
     left_s = participation.curves.seconds_left
     state_dir = participation.machine.paths.state_dir
+    place = participation.transfers.data_place
     return {
         "run_id": str(membership.run_id),
         "name": run.name if run else None,
         "mode": run.mode if run else None,
         "model": model_name(run, state_dir) if run else None,
-        "data": data_name(run, participation.transfers.data_place, state_dir) if run else None,
+        "data": run and data_name(run, place, state_dir, reported=participation.reported_data),
+        "steps": run.training.steps if run and not run.data.is_scripted else None,
         "private": membership.run_key is not None,
         "seconds_left": None if left_s is None else round(left_s),
         "tokens_per_sample": unit.per_sample if unit.name == "tokens" else None,
         "learning_rate": _learning_rate(participation),
         "applying": participation.applying,
+        "result": result_of(participation),
     }
 
 

@@ -54,9 +54,9 @@ class Curves:
     def take(self, at_s: float, progress: Progress) -> None:
         """Record a progress sample, taken `at_s` seconds after the node started."""
         self.seconds_left = self._left_s(at_s, progress)
-        if not progress.in_run or at_s - self._point_s < POINT_EVERY_S * 0.99:
-            return
-        if not self._is_news(progress):
+        is_last = progress.steps is not None and progress.step == progress.steps
+        is_due = is_last or at_s - self._point_s >= POINT_EVERY_S * 0.99
+        if not (progress.in_run and is_due and self._is_news(progress)):
             return
         self._point_s = at_s
         self._point = Point(

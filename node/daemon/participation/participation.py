@@ -13,6 +13,7 @@ from murmura.node.daemon.joining.names import Names
 from murmura.node.daemon.participation.curves import Curves
 from murmura.node.daemon.security.allowlist import Allowlist
 from murmura.node.daemon.security.evidence import EvidenceService
+from murmura.node.http.farewell import Farewell
 from murmura.node.machine.host.paths import default_state_dir
 from murmura.node.machine.machine import Machine
 from murmura.node.services import Trains
@@ -34,6 +35,17 @@ from murmura.swarm.mode import Progress
 from murmura.swarm.runtime.calls import Caller
 from murmura.swarm.runtime.calls.endpoints import Endpoints
 from murmura.swarm.runtime.system.readings import on_battery
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Saved:
+    """The model that a job has written."""
+
+    path: Path
+    steps: int
+    """The run's length at that time, which an amendment may change."""
+    step: int | None = None
+    """That of the model, if it is not the last."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -61,13 +73,21 @@ class Participation:
     """In a verified run, once it is running. It starts before training, which a pause may delay."""
     owner_node: PeerID | None = None
     """The other node that has last proved that it has the run's owner key."""
+    is_previewing: bool = False
+    """`murmura join` only asks the members about the run, and starts the real node afterwards."""
     is_leaving: bool = False
     """`murmura leave` is in progress, so other leavers must not rely on this node."""
     applying: int | None = None
     """The number of an amendment, from the end of the old phase until the run advances again."""
     had_finished: bool = False
     """Training was finished when the node drained. A mode that has ended no longer tells."""
+    is_to_save: bool = False
+    """A job writes the final model, so the operator need not."""
+    saved: Saved | None = None
+    reported_data: str = ""
+    """What a member calls the run's data."""
 
+    farewell: Farewell = field(default_factory=Farewell)
     health: Health = field(default_factory=Health)
     curves: Curves = field(default_factory=Curves)
     timeline: Timeline = field(default_factory=Timeline)

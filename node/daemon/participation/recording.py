@@ -58,7 +58,18 @@ class Recording:
             await self._record()
 
     def status(self) -> HistorySection:
-        return {"file": str(self._file.path), "problem": self._problem}
+        timeline = self._participation.timeline
+        trained = timeline.train[-1] if timeline.train else None
+        validated = timeline.validation[-1] if timeline.validation else None
+        return {
+            "file": str(self._file.path),
+            "problem": self._problem,
+            "step": trained.step if trained else None,
+            "loss": trained.loss if trained else None,
+            "validation": {"step": validated.step, "loss": validated.loss}
+            if validated and validated.loss is not None
+            else None,
+        }
 
     @property
     def _problem(self) -> str | None:
@@ -96,15 +107,17 @@ class Recording:
 
 def history_of(participation: Participation) -> RunHistory:
     """Return the curves and their marks, for `/api/history` and `murmura status --watch`."""
+    unnamed = {participation.peer_id: "this node"}
     marks = [
-        ("join", entry.joined, f"{entry.name or entry.peer.short} joined")
-        for entry in participation.contributions.entries
+        ("join", each.joined, f"{each.name or unnamed.get(each.peer, each.peer.short)} joined")
+        for each in participation.contributions.entries
     ]
     marks += [
         ("amendment", record.step, f"amendment {record.amendment}: {record.summary}")
         for record in participation.timeline.amendments
     ]
-    if best := participation.checkpoints.best.history.best:
+    history = participation.checkpoints.best.history
+    if (best := history.best) and len(history.entries) > 1:
         marks.append(("best", best.step, f"best checkpoint, validation loss {best.loss:.4g}"))
     validation = thinned(participation.timeline.validation, POINTS_MAX)
     return {

@@ -440,9 +440,9 @@ class TrainingService:
         own = self._mode.detail()
         if "another_machine_saves" not in own:
             common["another_machine_saves"] = another_machine_saves(self._participation.run, live)
-        return {**progress, **self._validation_status(), **common, **own}
+        return {**progress, **self._validation_status(progress["held_out_loss"]), **common, **own}
 
-    def _validation_status(self) -> ValidationStatus:
+    def _validation_status(self, loss: float | None) -> ValidationStatus:
         participation = self._participation
         history = participation.checkpoints.best.history
         # An amendment may move the first step, and a node that joined later knows only that one.
@@ -451,7 +451,9 @@ class TrainingService:
         recorded = participation.timeline.validation
         if participation.run.amendment and recorded and recorded[0].step == first_step:
             initial = recorded[0].loss
+        newest = (*recorded[-1:], *history.entries[-2:])
         return {
+            "held_out_step": next((e.step for e in reversed(newest) if e.loss == loss), None),
             "initial_held_out_loss": initial,
             "best_held_out_loss": history.best.loss if history.best else None,
             "best_step": history.best.step if history.best else None,

@@ -44,9 +44,10 @@ class Chart {
   plot = null;
   #box;
   #buttons;
+  #hint = make("span");
   #content;
   #marks = make("div");
-  #zoom = null; // the first and the last step shown
+  #zoom = null; // the first and the last step shown; an infinite end follows the run
 
   constructor(id) {
     this.#box = byId(id);
@@ -57,7 +58,7 @@ class Chart {
       this.#zoomTo([(min + max) / 2, max]);
     };
     reset.onclick = () => this.#zoomTo(null);
-    this.#buttons = make("p", { class: "zoom note", hidden: "" }, "Drag to zoom.", zoomIn, reset);
+    this.#buttons = make("p", { class: "zoom note", hidden: "" }, this.#hint, zoomIn, reset);
     this.#box.after(this.#buttons);
     new ResizeObserver(() => this.plot?.setSize(this.#size())).observe(this.#box);
     matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => this.plot?.redraw());
@@ -88,13 +89,14 @@ class Chart {
 
   #zoomTo(range) {
     if (!this.#hasCurve(range)) return;
-    this.#zoom = range;
+    this.#zoom = range && [range[0], range[1] >= this.#content.data[0].at(-1) ? Infinity : range[1]];
     this.plot.setData(this.#content.data);
   }
 
   #range() {
     const [steps] = this.#content.data;
-    return this.#zoom ?? [steps[0], Math.max(steps.at(-1), steps[0] + 1)];
+    const [first, last] = this.#zoom ?? [steps[0], Infinity];
+    return [first, Math.min(last, Math.max(steps.at(-1), steps[0] + 1))];
   }
 
   #create() {
@@ -124,6 +126,7 @@ class Chart {
   #annotate(plot) {
     const { label, marks } = this.#content, { min, max } = plot.scales.x;
     plot.root.setAttribute("aria-label", `${label}, steps ${figure(Math.ceil(min))} to ${figure(Math.floor(max))}`);
+    update(this.#hint, Number.isFinite(this.#zoom?.[1]) ? "Later steps are hidden." : "Drag to zoom.");
     const visible = marks.filter(({ step }) => min <= step && step <= max);
     this.#marks.classList.toggle("crowded", visible.length > MARKS_LISTED);
     this.#marks.replaceChildren(...visible.map((mark) => {

@@ -11,12 +11,16 @@ const fields = [...form.elements].filter((field) => field.name);
 const written = (field) => (field.type === "checkbox" ? String(field.checked) : field.value.trim());
 
 function showControls({ has_controls: hasControls, view }) {
-  byId("controls").hidden = !hasControls;
-  for (const button of document.querySelectorAll("[data-action]")) button.hidden = !view.actions.includes(button.dataset.action);
+  const focused = document.activeElement;
+  byId("controls").hidden = !(hasControls && view.actions.length);
+  if (byId("controls").hidden) return;
+  for (const button of byId("actions").children) button.hidden = !view.actions.includes(button.dataset.action);
   const isPaused = view.activity.word === "paused";
   byId("pause").textContent = isPaused ? "Stay paused" : "Pause";
   byId("short-pause").hidden ||= isPaused;
+  if (focused.matches("[data-action][hidden]")) byId("actions").querySelector(":not([hidden])").focus({ preventScroll: true });
   for (const box of document.querySelectorAll(".unanswered")) say(box, "The node is back. Try again.");
+  if (byId("limits").open) updateSettings();
   if (!byId("invitation").hidden) updateInvite();
 }
 
@@ -26,8 +30,10 @@ const post = (name, params = {}) => ask(`/api/actions/${name}`, { method: "POST"
 
 function say(box, text = "", classes = "") {
   box.className = `outcome ${classes}`;
-  if (box.textContent !== text) box.replaceChildren(...withCode(text)); // a screen reader announces each change
+  update(box, ...withCode(text));
 }
+
+let changes = 0; // an answer from before a change is outdated
 
 // Every action is safe to repeat.
 async function postWhenReady(name, params, signal, onWait) {
@@ -35,14 +41,23 @@ async function postWhenReady(name, params, signal, onWait) {
   for (;;) {
     signal.throwIfAborted();
     try {
-      return await post(name, params);
+      return await post(name, params).finally(() => changes++);
     } catch (error) {
       if (error.status === DRAINING) heardMs = performance.now();
       else if (!isUnreachable(error) || performance.now() - heardMs > RESTART_MS) throw error;
     }
     onWait();
-    await new Promise((resolve) => setTimeout(resolve, RETRY_MS));
+    await sleep(RETRY_MS);
   }
+}
+
+// Returns a function that shows an action's current answer, one request at a time. The next status retries a failure.
+function follower(name, show) {
+  let pending = null;
+  return () => {
+    const before = changes;
+    pending ??= post(name).then((answer) => before === changes && show(answer), () => {}).finally(() => (pending = null));
+  };
 }
 
 const latestWork = new Map();
@@ -63,12 +78,7 @@ async function report(id, work, meanwhile = "") {
   }
 }
 
-// Editing a form withdraws the error about it.
-byId("controls").oninput = ({ target }) => {
-  for (const box of target.closest("details").querySelectorAll(".bad")) say(box);
-};
-
-for (const button of document.querySelectorAll("[data-action]"))
+for (const button of byId("actions").children)
   button.onclick = () => report("acted", async (act) => {
     const { action, seconds } = button.dataset;
     await act(action, seconds ? { for_s: Number(seconds) } : {});
@@ -77,60 +87,97 @@ for (const button of document.querySelectorAll("[data-action]"))
 
 // --- hours and limits ---
 
-function fill(settings, chosen = fields) {
-  for (const field of chosen) {
-    if (field.type === "checkbox") field.checked = settings[field.name];
-    else field.value = [settings[field.name] ?? []].flat().join(", ");
-    field.dataset.saved = written(field);
+let saved = {}; // the node's settings, as the fields write them
+
+const isEdited = (field) => field.name in saved && written(field) !== saved[field.name];
+const asText = (value) => [value ?? []].flat().join(", ");
+
+// Shows the node's settings, except in the fields that are to keep their edits.
+function fill(settings, kept = fields.filter(isEdited)) {
+  saved = Object.fromEntries(fields.map(({ name }) => [name, asText(settings[name])]));
+  for (const field of fields.filter((field) => isEdited(field) && !kept.includes(field))) {
+    if (field.type === "checkbox") field.checked = saved[field.name] === "true";
+    else field.value = saved[field.name];
   }
   form.hidden = false;
+  markEdits();
 }
 
-byId("limits").ontoggle = () => {
-  if (!byId("limits").open || byId("saved").matches(".waiting")) return;
-  form.hidden = true;
-  report("saved", async (act) => fill((await act("settings")).settings));
+function markEdits() {
+  for (const field of fields) field.labels[0].classList.toggle("edited", isEdited(field));
+  byId("unsaved").hidden = byId("discard").hidden = !fields.some(isEdited);
+}
+
+// An edit withdraws what was said about the earlier values.
+form.oninput = () => {
+  markEdits();
+  for (const field of fields) field.ariaInvalid = null;
+  if (!byId("saved").matches(".waiting")) say(byId("saved"));
 };
+
+byId("discard").onclick = () => {
+  fill(saved, []);
+  form.oninput();
+  form.querySelector(".primary").focus();
+};
+
+const updateSettings = follower("settings", ({ settings }) => fill(settings));
+
+byId("limits").ontoggle = () => {
+  if (byId("limits").open && form.hidden) report("saved", async (act) => fill((await act("settings")).settings));
+};
+
+// Marks the field whose value the node has refused, and names it by its label.
+function blameField(error) {
+  const field = form.elements[error.setting];
+  if (!field) throw error;
+  field.ariaInvalid = true;
+  field.focus();
+  throw new Error(`Not saved. “${field.labels[0].textContent.split(", such as")[0].trim()}” ${error.message}.`);
+}
 
 form.onsubmit = (event) => {
   event.preventDefault();
-  const sent = new Map(fields.map((field) => [field, written(field)]));
-  const edited = fields.filter((field) => written(field) !== field.dataset.saved); // a command may have changed the others
+  const sent = Object.fromEntries(fields.filter(isEdited).map((field) => [field.name, written(field)]));
   report("saved", async (act) => {
-    const { settings, reloads } = await act("configure", Object.fromEntries(edited.map((field) => [field.name, written(field)])));
-    for (const field of edited) field.dataset.saved = sent.get(field);
-    fill(settings, fields.filter((field) => written(field) === sent.get(field))); // keeps what was typed meanwhile
+    const { settings, reloads, warnings } = await act("configure", sent).catch(blameField);
+    fill(settings, fields.filter((field) => isEdited(field) && written(field) !== sent[field.name])); // keeps what was typed meanwhile
     refresh();
-    return reloads ? "Saved. The node hands over its work and loads the model again." : "Saved.";
+    const outcome = warnings.length ? `Saved, but ${warnings.join(", and ")}.` : "Saved.";
+    return reloads ? `${outcome} The node hands over its work and loads the model again.` : outcome;
   });
 };
 
 // --- inviting ---
 
-function reachText({ reach, internet }) {
-  if (reach === "anywhere") return "It works from any network.";
-  if (reach === "with a reply") return "On another network, it prints a reply code: enter that below.";
-  return `It works only on this network.${internet ? " Machines elsewhere need a relay: see `murmura help connecting`." : ""}`;
+function reachText({ reach, internet, is_loopback: isLoopback }) {
+  if (reach === "anywhere") return "Run this on the other machine, in any network.";
+  if (reach === "with a reply") return "Run this on the other machine. On another network, it prints a reply code: enter that below.";
+  if (isLoopback) return "This works only for another node on this machine, since this node has only a loopback address.";
+  return `Run this on another machine in this network.${internet ? " Machines elsewhere need a relay: see `murmura help connecting`." : ""}`;
 }
 
+let offered = null; // the invite that is shown
+
+// A new invite also lists the members that have joined, which does not outdate the earlier one.
+const stillWorks = (old, { own_addresses: own, ...invite }) =>
+  ["run_id", "reach", "note", "relay_addresses"].every((key) => String(old[key]) === String(invite[key])) && own.every((address) => old.addresses.includes(address));
+
 function showInvite(invite) {
-  const { join_command: command, note, secret, internet } = invite;
+  if (!(offered && stillWorks(offered, invite))) {
+    offered = invite;
+    byId("invite").textContent = invite.join_command;
+    if (byId("copied").textContent) say(byId("copied"), "The invite has changed. Copy it again.");
+  }
+  const { note, secret, internet } = invite;
   byId("invitation").hidden = !byId("inviting").open;
   byId("consent").textContent = invite.internet_consent;
   for (const button of document.querySelectorAll("[data-internet]")) button.ariaPressed = button.dataset.internet === String(internet);
-  if (byId("invite").textContent !== command) {
-    byId("invite").textContent = command;
-    if (byId("copied").textContent) say(byId("copied"), "The invite has changed. Copy it again.");
-  }
-  say(byId("reach"), `Run this on the other machine${note ? `; ${note}` : ""}.${secret ? " It is a secret, so send it privately." : ""} ${reachText(invite)}`);
+  say(byId("reach"), `${reachText(invite)}${note ? ` ${capitalized(note)}.` : ""}${secret ? " The invite is a secret, so send it privately." : ""}`);
 }
 
-let inviteUpdate = null;
-
-// A router may open its port some seconds after the consent. The next status retries a failure.
-function updateInvite() {
-  inviteUpdate ??= post("invite").then(showInvite, () => {}).finally(() => (inviteUpdate = null));
-}
+// A router may open its port some seconds after the consent.
+const updateInvite = follower("invite", showInvite);
 
 byId("inviting").ontoggle = () => {
   byId("invitation").hidden = true;
@@ -144,6 +191,10 @@ for (const button of document.querySelectorAll("[data-internet]"))
   }, "Updating the invite…");
 
 byId("copy").onclick = () => report("copied", () => navigator.clipboard.writeText(byId("invite").textContent).then(() => "Copied."));
+
+byId("reply").oninput = () => {
+  if (byId("connected").matches(".bad")) say(byId("connected"));
+};
 
 byId("reply").onsubmit = (event) => {
   event.preventDefault();

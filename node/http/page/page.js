@@ -10,6 +10,7 @@ const PATIENCE_MS = 30000; // a pause or an amendment restarts the node
 const SVG = "http://www.w3.org/2000/svg";
 
 const byId = (id) => document.getElementById(id);
+const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 function make(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
@@ -23,6 +24,13 @@ function draw(tag, attributes = {}, text = "") {
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
   element.textContent = text;
   return element;
+}
+
+// Unchanged content stays, with its selection, and a screen reader does not announce it again.
+function update(box, ...children) {
+  const wanted = box.cloneNode();
+  wanted.append(...children);
+  if (!wanted.isEqualNode(box)) box.replaceChildren(...wanted.childNodes);
 }
 
 // --- how figures are written ---
@@ -80,7 +88,7 @@ function showRoster({ roster: { unit, rows, outlook }, members: { own_id: own },
 
 function peerChip(peer, own, label = short(peer)) {
   const classes = peer === own ? "peer own" : "peer";
-  return coloured(make("bdi", { class: classes, title: peer }, label), peer);
+  return coloured(make("bdi", { class: classes, title: `${label}\n${peer}` }, label), peer);
 }
 
 // Commands are between backticks.
@@ -160,7 +168,7 @@ const PARTS = [
 function list(box, rows) {
   const known = rows.filter(([, value]) => value !== null && value !== undefined && value !== "");
   const written = (value, unit) => (unit ? `${figure(value)} ${unit}` : figure(value));
-  box.replaceChildren(...known.flatMap(([name, value, unit]) => [make("dt", {}, name), make("dd", {}, ...withCode(written(value, unit)))]));
+  update(box, ...known.flatMap(([name, value, unit]) => [make("dt", {}, name), make("dd", {}, ...withCode(written(value, unit)))]));
 }
 
 const pairs = (facts) => facts.map(({ label, text }) => [label, text]);
@@ -170,9 +178,8 @@ function showActivity({ activity, run_name: name }) {
   document.title = `${name} · ${word}`;
   byId("state").textContent = word;
   byId("state").className = `badge ${activity.tone}`;
-  byId("finished").hidden = !activity.is_finished;
   const reason = activity.idle_reason || (activity.waiting_for && `waiting for ${activity.waiting_for}`);
-  byId("reason").replaceChildren(...withCode(word === "training" ? "" : reason)); // the waits within a step would flicker
+  update(byId("reason"), ...withCode(word === "training" ? "" : reason)); // the waits within a step would flicker
 }
 
 function showSwarm(section, view) {
@@ -205,6 +212,9 @@ function showStatus(status) {
   byId("mode").textContent = [view.mode, view.run_id, run.private ? "private" : ""].filter(Boolean).join(" · ");
   list(byId("sources"), pairs(view.sources));
   showActivity(view);
+  byId("ending").hidden = !view.result.length;
+  byId("exited").hidden = status.life.state !== "left";
+  list(byId("result"), pairs(view.result));
   showMessages("problems", view.notices.filter(({ kind }) => kind === "problem").map(({ text }) => text));
   showMessages("warnings", view.notices.filter(({ kind }) => kind !== "problem").map(({ text }) => text));
   showControls(status);
@@ -213,6 +223,7 @@ function showStatus(status) {
   byId("figures").replaceChildren(...tiles.map(({ label, text }) => make("div", { class: "figure" }, make("b", {}, text), make("span", {}, label))));
   byId("answers").hidden = !view.scores.length;
   list(byId("scores"), pairs(view.scores));
+  update(byId("answers-note"), ...withCode(view.answers_advice));
   showRoster(view);
   showSamples(section);
   showSwarm(section, view);
@@ -234,12 +245,13 @@ function showStatus(status) {
 function showMessages(id, messages) {
   const box = byId(id);
   box.hidden = !messages.length;
-  box.replaceChildren(...messages.map((message) => make("li", {}, message)));
+  update(box, ...messages.map((message) => make("li", {}, ...withCode(message))));
 }
 
 // --- asking the node ---
 
 let timer, answeredMs = -Infinity;
+let exited = null; // the start time of a node whose last status is shown
 
 // The control page's link ends in a secret.
 function readSecret() {
@@ -267,14 +279,15 @@ async function ask(path, options = {}, timeoutMs = 20000) {
   if (answer.ok) return answer.json();
   const { status } = answer;
   if (status !== 422) throw Object.assign(new Error(`the node returned HTTP ${status}: ${(await answer.text()).trim()}`), { status });
-  const { reason, hint } = await answer.json();
-  throw new Error(hint ? `${reason}; ${hint}` : reason);
+  const { reason, hint, setting } = await answer.json();
+  throw Object.assign(new Error(hint ? `${reason}; ${hint}` : reason), { setting });
 }
 
 const isUnreachable = (error) => ["TypeError", "TimeoutError"].includes(error.name);
 
 // Returns the time until the next attempt.
 function showFailure(error) {
+  if (exited && isUnreachable(error)) return STATUS_MS; // its command may resume it, at the same address
   const mayReturn = isUnreachable(error) && performance.now() - answeredMs < PATIENCE_MS;
   byId("state").textContent = mayReturn ? "reconnecting" : isUnreachable(error) ? "not responding" : "refused";
   byId("state").className = mayReturn ? "badge idle" : "badge bad";
@@ -289,9 +302,12 @@ async function turn(count) {
     try {
       const offered = location.hash.slice(1), status = await ask("/api/status");
       if (offered && status.has_controls) keepSecret(offered);
-      showStatus(status);
-      answeredMs = performance.now();
-      if (count % CURVES_EVERY === 0) showCurves(await ask("/api/history"), status.run);
+      if (status.node.started !== exited) {
+        exited = null;
+        showStatus(status);
+        answeredMs = performance.now();
+        if (count % CURVES_EVERY === 0) showCurves(await ask("/api/history"), status.run);
+      }
     } catch (error) {
       wait = showFailure(error);
       count = -1; // the curves first, once it is back
@@ -303,4 +319,18 @@ async function turn(count) {
 
 const refresh = () => void turn(0);
 
-for (const event of ["DOMContentLoaded", "hashchange"]) window.addEventListener(event, refresh);
+// A node that exits answers a waiting request with its last status, also to a hidden tab.
+async function awaitExit() {
+  for (;;) {
+    const last = await ask("/api/end").catch(() => undefined);
+    if (last) {
+      exited = last.node.started;
+      showStatus(last);
+      showCurves(last.history, last.run);
+    }
+    if (last !== null) await sleep(STATUS_MS / 2);
+  }
+}
+
+for (const event of ["DOMContentLoaded", "hashchange", "visibilitychange"]) window.addEventListener(event, refresh);
+window.addEventListener("DOMContentLoaded", awaitExit);

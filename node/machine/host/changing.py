@@ -7,7 +7,7 @@ import logging
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from murmura.node.errors import ConfigError, NodeError
+from murmura.node.errors import ConfigError, NodeError, SettingError
 from murmura.node.machine.host.changes import (
     CHANGEABLE,
     ORIGIN,
@@ -27,23 +27,26 @@ from murmura.protocols.schema import SchemaError, encode
 
 log = logging.getLogger(__name__)
 
-_UNSET: Final = ("", "none")
+_NO_LIMIT: Final = ("unlimited", "no limit")
+_NO_RULE: Final = ("never", "off")
+_DEFAULT_WORDS: Final = {
+    "schedule_hours": ("always", "any time", *_NO_LIMIT),
+    "schedule_programs": _NO_RULE,
+    "threads": ("auto", "all cores but one"),
+    **dict.fromkeys(("schedule_gpu_mb", "schedule_idle_load"), (*_NO_RULE, *_NO_LIMIT)),
+    **dict.fromkeys(
+        ("upload_mbit_s", "download_mbit_s", "traffic_gb_month", "memory_max_mb"), _NO_LIMIT
+    ),
+}
+"""Besides `none`. They differ by setting, because hours of `never` must not mean always."""
 
 
 def parse_changes(texts: Mapping[str, str]) -> dict[str, Any]:
     """Return the values of settings that are written as in variables. Raises ConfigError."""
-    plain = {}
-    for key, text in texts.items():
-        if key not in CHANGEABLE:
-            raise _unchangeable(key)
-        if text.strip().lower() in _UNSET:
-            plain[key] = getattr(NodeConfig(), key)
-        else:
-            plain[key] = parse_text(key, text, origin="not changed")
     try:
-        return checked_values(plain)
+        return checked_values({key: _plain(key, text) for key, text in texts.items()})
     except SchemaError as error:
-        raise ConfigError(f"not changed: {error}") from error
+        raise SettingError(error.path.partition("[")[0], error.problem) from error
 
 
 def store_changes(effective: EffectiveSettings, values: Mapping[str, Any]) -> None:
@@ -79,6 +82,13 @@ def outranked_flags(effective: EffectiveSettings) -> Iterator[Setting]:
         used = effective.setting(given.key)
         if given.is_typed and used.origin == ORIGIN and encode(used.value) != encode(given.value):
             yield given
+
+
+def _plain(key: str, text: str) -> Any:
+    if key not in CHANGEABLE:
+        raise _unchangeable(key)
+    is_default = text.strip().lower() in ("", "none", *_DEFAULT_WORDS.get(key, ()))
+    return getattr(NodeConfig(), key) if is_default else parse_text(key, text)
 
 
 def _unchangeable(key: str) -> ConfigError:

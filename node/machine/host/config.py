@@ -495,11 +495,14 @@ def _env_layers(environ: Mapping[str, str]) -> Iterable[tuple[str, dict[str, Any
             )
             raise ConfigError(f"unknown environment variable {name}", wanted)
         key = names[name]
-        yield f"env {name}", {key: parse_text(key, text, origin=f"env {name}")}
+        try:
+            yield f"env {name}", {key: parse_text(key, text)}
+        except SchemaError as error:
+            raise ConfigError(f"env {name}: {key} {error.problem}") from error
 
 
-def parse_text(key: str, text: str, *, origin: str) -> Any:
-    """Turn the text of a variable into the plain value its key wants. Lists are separated by commas."""
+def parse_text(key: str, text: str) -> Any:
+    """Turn text into the plain value its key wants. Commas separate a list. Raises SchemaError."""
     kind = kind_of(key)
     try:
         if kind is bool:
@@ -509,7 +512,7 @@ def parse_text(key: str, text: str, *, origin: str) -> Any:
         return kind(text)
     except (KeyError, ValueError) as error:
         wanted = {bool: "true or false", int: "a whole number", float: "a number"}[kind]
-        raise ConfigError(f"{origin}: {key} must be {wanted}, not {text[:40]!r}") from error
+        raise SchemaError(key, f"must be {wanted}, not {text[:40]!r}") from error
 
 
 @functools.cache

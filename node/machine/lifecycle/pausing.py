@@ -9,6 +9,8 @@ from __future__ import annotations
 import logging
 import operator
 import time
+from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -63,6 +65,8 @@ class PausingService:
         self._rivals: object = None
         """The settings by which `_rival` was found; None before the first reading."""
         self._is_gpu_unknown = False
+        self._warnings: list[str] = []
+        self._reading = trio.Lock()
         self._writer = writer
         self._path = state_dir / FILE
         self._lifecycle = lifecycle
@@ -86,13 +90,13 @@ class PausingService:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Poll every few seconds until cancelled."""
-        await self._read_rival()
+        await self.read_rival()
         self._look()
         task_status.started()
         try:
             while True:
                 await trio.sleep(LOOK_EVERY_S)
-                await self._read_rival()
+                await self.read_rival()
                 self._look()
         finally:
             if self._allowance:
@@ -118,6 +122,7 @@ class PausingService:
             "outside_hours": self._allowed_unix_s(now_s) > now_s,
             "hours_waived": self._core.kept.waived_until_unix_s is not None,
             "hours": list(self._config.schedule_hours),
+            "warnings": list(self._warnings),
             **allowance,
         }
 
@@ -168,13 +173,32 @@ class PausingService:
         if self._rivals is not None:
             self._look()
 
+    async def read_rival(self) -> None:
+        """Look for the programs to which the node yields, and note the rules that cannot work."""
+        async with self._reading:
+            config = self._config
+            if config.yields_to_programs:
+                find = partial(self._find_rival, config)
+                self._rival = await trio.to_thread.run_sync(find, abandon_on_cancel=True)
+            else:
+                self._rival = ""
+            if (rivals := (config.schedule_programs, config.schedule_gpu_mb)) != self._rivals:
+                self._rivals = rivals
+                self._core.redefine_rivals()
+            known, self._warnings = self._warnings, list(self._rule_warnings(config))
+            for warning in self._warnings:
+                if warning not in known:
+                    log.warning("%s", warning)
+
     # --- helpers ---
 
     def _seconds_left(self) -> int | None:
-        """Return how long the request, the allowance and the hours keep the node paused, if they do."""
+        """Return how long the node stays paused, if that is known."""
         now_s = unix_s()
         end_s = self._allowance.available_unix_s(now_s) if self._allowance else now_s
         end_s = max(end_s, self._core.kept.until_unix_s or 0.0)
+        if (free_s := self._core.free_s) is not None:
+            end_s = max(end_s, now_s + free_s - trio.current_time())
         if end_s >= (self._core.kept.waived_until_unix_s or 0.0):
             end_s = self._allowed_unix_s(end_s)
         return round(end_s - now_s) if end_s > now_s else None
@@ -186,32 +210,22 @@ class PausingService:
             return time.mktime((*local[:4], local.tm_min + minutes, 0, 0, 0, -1))
         return earliest_s
 
-    async def _read_rival(self) -> None:
-        rivals = (self._config.schedule_programs, self._config.schedule_gpu_mb)
-        if self._config.yields_to_programs:
-            self._rival = await trio.to_thread.run_sync(self._find_rival, abandon_on_cancel=True)
-        else:
-            self._rival = ""
-        if rivals != self._rivals:
-            self._rivals = rivals
-            self._core.redefine_rivals()
-            if self._config.schedule_programs and are_others_hidden():
-                log.warning(
-                    "schedule_programs cannot see other users' programs; a unit needs ProtectProc=default"
-                )
+    def _rule_warnings(self, config: NodeConfig) -> Iterator[str]:
+        if config.schedule_gpu_mb is not None and self._is_gpu_unknown:
+            yield "the rule for GPU memory has no effect without nvidia-smi; name the programs instead"
+        if config.schedule_programs and are_others_hidden():
+            yield "the rule for programs cannot see those of other users; a unit needs ProtectProc=default"
 
-    def _find_rival(self) -> str:
-        if name := running_program(self._config.schedule_programs):
-            return f"{name} is running (schedule_programs)"
-        if (limit_mb := self._config.schedule_gpu_mb) is None:
+    def _find_rival(self, config: NodeConfig) -> str:
+        if name := running_program(config.schedule_programs):
+            return f"{name} is running"
+        if (limit_mb := config.schedule_gpu_mb) is None:
             return ""
-        used_mb = others_gpu_mb(self._config.device)
-        if used_mb is None and not self._is_gpu_unknown:
-            log.warning("schedule_gpu_mb has no effect without nvidia-smi; use schedule_programs")
+        used_mb = others_gpu_mb(config.device)
         self._is_gpu_unknown = used_mb is None
         if used_mb is None or used_mb <= limit_mb:
             return ""
-        return f"other programs use more than {limit_mb:,} MB of the GPU (schedule_gpu_mb)"
+        return f"other programs use more than {limit_mb:,} MB of the GPU"
 
     def _look(self) -> None:
         had_rival = bool(self._core.rival)

@@ -201,6 +201,7 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = N
     parts = _candidates(spec, config)
     memory = local_memory(config, spare_bytes)
     if not parts:
+        _check_limit(spec, config)
         _check_batch(spec, config, memory)
         return "nothing to forecast"
     if not any(_fits(spec, part, memory) for part in parts):
@@ -213,8 +214,28 @@ def check_fits(spec: RunSpec, config: NodeConfig, *, spare_bytes: int | None = N
             f" program, a node {describe_need(spec, part, memory)}",
             _advice(spec, part, memory),
         )
+    _check_limit(spec, config)
     _check_batch(spec, config, memory)
     return f"{part.name} {describe_need(spec, part, memory)}"
+
+
+def least_limit_mb(spec: RunSpec, config: NodeConfig) -> int:
+    """Return the need that `memory_max_mb` must cover; 0 for a helper, which loads no model."""
+    if not (config.host or config.train):
+        return 0
+    memory = local_memory(config)
+    needs = (least_need(spec, part, memory).host_bytes for part in _candidates(spec, config))
+    return math.ceil(min(needs, default=program_bytes(spec)) / (1 << 20))
+
+
+def _check_limit(spec: RunSpec, config: NodeConfig) -> None:
+    """A small part is tried on any machine, but not at the price of the operator's own limit."""
+    if config.memory_max_mb and config.memory_max_mb < (need := least_limit_mb(spec, config)):
+        raise ConfigError(
+            f"run {spec.name} needs at least {need:,} MB, and memory_max_mb is"
+            f" {config.memory_max_mb:,}",
+            f"allow more memory: `murmura run --memory-max-mb {need}`",
+        )
 
 
 def gpu_shortage(spec: RunSpec, config: NodeConfig) -> str:

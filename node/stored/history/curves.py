@@ -27,6 +27,12 @@ class Point:
     run_samples_per_second: float | None = None
     """The total over all members, in a mode that measures it."""
 
+    @property
+    def own_rate(self) -> float | None:
+        """The total is measured over a longer time, but one member cannot exceed it."""
+        own = self.samples_per_second
+        return own and min(own, self.run_samples_per_second or own)
+
 
 class History:
     """Keeps evenly spaced points. When full, it drops every second one and doubles the interval."""
@@ -59,7 +65,7 @@ class History:
             "step": [point.step for point in points],
             "loss": [_short(point.loss) for point in points],
             "held_out_loss": [_short(point.held_out_loss) for point in points],
-            "samples_per_second": [_short(point.samples_per_second) for point in points],
+            "samples_per_second": [_short(point.own_rate) for point in points],
             "peers": [point.peers for point in points],
             "run_samples_per_second": [_short(point.run_samples_per_second) for point in points],
         }

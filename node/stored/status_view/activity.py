@@ -78,6 +78,8 @@ def activity_of(report: NodeStatus, members: MembersView, stages: Sequence[Stage
         return _applying(number, report)
     section = section_of(report)
     state = report["life"]["state"]
+    if state == LifecycleState.LEFT or (state == LifecycleState.DRAINING and _has_result(report)):
+        return _ended(report)
     is_finished = bool(section.get("finished"))
     missing = [f"stage {stage.number}" for stage in stages if stage.is_missing]
     word = activity(state, section, healthy=report["healthy"], lacks_stage=bool(missing))
@@ -97,7 +99,30 @@ def activity_of(report: NodeStatus, members: MembersView, stages: Sequence[Stage
         idle_reason=reason if is_idle else "",
         waiting_for=waiting_for,
         seconds_left=seconds_left,
-        summary=f"no: {reason}" if is_idle else _progress(section, waiting_for, seconds_left),
+        summary=f"no: {reason}{_paused_at(report)}"
+        if is_idle
+        else _progress(report, waiting_for, seconds_left),
+    )
+
+
+def _has_result(report: NodeStatus) -> bool:
+    return bool(report["run"].get("result"))
+
+
+def _ended(report: NodeStatus) -> ActivityView:
+    """The node exits, so it waits for nothing."""
+    is_finished = _has_result(report)
+    word = "finished" if is_finished else "stopped"
+    reason = "" if is_finished else "the command that started this node resumes the run"
+    return ActivityView(
+        word=word,
+        detail=f": {report['life']['reason']}",
+        tone=_tone(word, healthy=report["healthy"]),
+        is_finished=is_finished,
+        idle_reason=reason,
+        waiting_for="",
+        seconds_left=None,
+        summary=word,
     )
 
 
@@ -151,16 +176,30 @@ def _reason(report: NodeStatus) -> str:
     needs_resume = pausing.get("needs_resume")
     if pausing.get("is_resting") or needs_resume is None:  # an earlier daemon lacks it
         return reason
-    end = "`murmura resume` ends the pause" if needs_resume else "resumes after that"
-    return f"{reason}; {end}"
+    if not needs_resume:
+        return f"{reason}; resumes after that"
+    remedy = "the button Resume" if report.get("has_controls") else "`murmura resume`"
+    return f"{reason}; {remedy} ends the pause"
 
 
-def _progress(section: ModeSection, waiting_for: str, left_s: float | None) -> str:
+def _paused_at(report: NodeStatus) -> str:
+    step = report["services"].get("history", {}).get("step")
+    if step is None or report["life"]["state"] != LifecycleState.PAUSED:
+        return ""
+    return f"; {_position(step, report['run'].get('steps'))}"
+
+
+def _position(step: int, steps: int | None) -> str:
+    return f"step {step:,}" + (f" of {steps:,}" if steps else "")
+
+
+def _progress(report: NodeStatus, waiting_for: str, left_s: float | None) -> str:
+    section = section_of(report)
     step = section.get("step")
     steps = section.get("steps")
     parts = [f"waiting for {waiting_for}"] if waiting_for else []
     if section.get("finished"):
-        parts.insert(0, "finished (save the model with `murmura export PATH`)")
+        parts.insert(0, "finished")
     elif waiting_for:
         if left_s and step:  # a pipeline's leader always waits for something
             parts.append(f"{duration(left_s)} of training left")
@@ -169,5 +208,5 @@ def _progress(section: ModeSection, waiting_for: str, left_s: float | None) -> s
     else:
         parts.append("yes" if left_s is None else f"yes, {duration(left_s)} left")
     if step is not None:
-        parts.append(f"step {step:,}" + (f" of {steps:,}" if steps else ""))
+        parts.append(_position(step, steps))
     return "; ".join(parts)

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from murmura.node.stored.status_view.activity import ActivityView
 from murmura.node.stored.status_view.members import MembersView
+from murmura.node.stored.status_view.roster import Roster
 from murmura.node.stored.status_view.sections import section_of
 from murmura.protocols.shown import duration
 from murmura.protocols.status.mode import ModeSection
-from murmura.protocols.status.node import NodeStatus, RunHistory
+from murmura.protocols.status.node import NodeStatus
+from murmura.protocols.status.services import HistorySection, ValidationRow
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,15 +62,17 @@ def figures_of(report: NodeStatus, members: MembersView, activity: ActivityView)
     present = {members.own_id, *(each.peer_id for each in members.others if each.takes_part)}
     if count and any(row["peer_id"] not in present for row in section.get("members", ())):
         count = min(count, len(present))
-    rates: ModeSection = {} if activity.word == "waiting" else section
+    elif count and members.absent:  # a mode may count a member for longer than it lists it
+        count = min(count, 1 + len(members.others))
+    rates: ModeSection = {} if activity.word in ("waiting", "stopped") else section
     delivery = report["services"].get("delivery", {})
     final_step = delivery.get("final_step")  # its model may not be loaded
-    return ProgressFigures(
+    figures = ProgressFigures(
         step=section.get("step", final_step),
-        steps=section.get("steps", final_step),
+        steps=section.get("steps") or report["run"].get("steps") or final_step,
         loss=section.get("loss"),
         validation_loss=section.get("held_out_loss"),
-        validation_step=_validation_step(report.get("history")),
+        validation_step=section.get("held_out_step"),
         initial_loss=section.get("initial_held_out_loss"),
         best_loss=section.get("best_held_out_loss"),
         best_step=section.get("best_step"),
@@ -82,18 +86,40 @@ def figures_of(report: NodeStatus, members: MembersView, activity: ActivityView)
         round_seconds=section.get("round_seconds"),
         members=count,
     )
+    services = report["services"]
+    if section.get("step") is None:
+        figures = _as_recorded(figures, services.get("history", {}))
+    return _with_newer(figures, services.get("presence", {}).get("validation"))
 
 
-def _validation_step(history: RunHistory | None) -> int | None:
-    """Return the step of the latest validation, if the curves were fetched with the status."""
-    points = history.get("validation") if history else None
-    step = points[-1][0] if points else None
-    return None if step is None else int(step)
+def _as_recorded(figures: ProgressFigures, recorded: HistorySection) -> ProgressFigures:
+    """A node without a model, as during a pause, shows how far it has come."""
+    step = figures.step or recorded.get("step")
+    figures = replace(figures, step=step, loss=recorded.get("loss"))
+    return _with_newer(figures, recorded.get("validation"))
 
 
-def tiles_of(figures: ProgressFigures, activity: ActivityView) -> Iterator[Tile]:
+def _with_newer(figures: ProgressFigures, validation: ValidationRow | None) -> ProgressFigures:
+    """A node that has joined, or is a spare, has not validated the run's present model itself."""
+    if validation is None:
+        return figures
+    own_step = figures.validation_step
+    if figures.validation_loss is not None and (own_step is None or own_step >= validation["step"]):
+        return figures
+    return replace(
+        figures,
+        validation_loss=validation["loss"],
+        validation_step=validation["step"],
+        best_loss=None,
+        best_step=None,
+    )
+
+
+def tiles_of(figures: ProgressFigures, activity: ActivityView, roster: Roster) -> Iterator[Tile]:
     step = figure_text(figures.step)
     rate = figures.run_samples_per_second or figures.samples_per_second
+    if rate and roster.unit != "steps":  # the members' speeds are measured over a longer time
+        rate = max(rate, roster.per_second / (figures.tokens_per_sample or 1.0))
     yield Tile("step", f"{step} of {figures.steps:,}" if step and figures.steps else step)
     yield Tile("training loss", figure_text(figures.loss))
     validation = figure_text(figures.validation_loss)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from murmura.node.stored.status_view.facts import Fact
+from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.shown import counted, listed, size_text
 from murmura.protocols.status.node import NodeStatus
 
@@ -37,6 +38,8 @@ def lifetime_text(report: NodeStatus) -> str:
 
 def actions_of(report: NodeStatus) -> Iterator[str]:
     """Name the commands that would change whether the node trains."""
+    if report["life"]["state"] == LifecycleState.LEFT:
+        return
     pausing = report["services"].get("pausing", {})
     yield "resume" if pausing.get("is_manual") else "pause"
     if pausing.get("outside_hours") and not pausing["hours_waived"]:

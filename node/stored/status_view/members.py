@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Final
 
 from murmura.node.stored.status_view.sections import section_of
@@ -39,6 +40,7 @@ class Away:
     label: str
     """The name, and the time since the last contact."""
     may_be_further: bool
+    has_stopped: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,7 +97,8 @@ def members_of(report: NodeStatus) -> MembersView:
 
     others = tuple(map(member, by_name({*listed, *reports} - {own_id, *absent}, names)))
     summary = ", ".join([names[own_id], *_company(report, others), *_skew(report)])
-    away = tuple(_away(row, names) for row in presence.get("last_contacts", ()))
+    uptime_s = report["node"]["uptime_seconds"]
+    away = tuple(_away(row, names, uptime_s) for row in presence.get("last_contacts", ()))
     return MembersView(
         own_id=own_id, others=others, absent=absent, names=names, summary=summary, away=away
     )
@@ -107,12 +110,14 @@ def ago(seconds: int) -> str:
     return f"{duration(60 * (seconds // 60)).removesuffix(' 0 s')} ago"
 
 
-def _away(row: LastContactRow, names: Mapping[str, str]) -> Away:
+def _away(row: LastContactRow, names: Mapping[str, str], uptime_s: float) -> Away:
+    """A member can have got ahead only while this node was not running."""
     seconds = row["seconds_ago"]
     return Away(
         peer_id=row["peer_id"],
         label=f"{name_of(row['peer_id'], names)} (last contact {ago(seconds)})",
-        may_be_further=row["may_be_further"] and seconds >= _RESTART_S,
+        may_be_further=row["may_be_further"] and seconds >= max(_RESTART_S, uptime_s),
+        has_stopped=row.get("has_stopped", False),
     )
 
 
@@ -141,7 +146,8 @@ def _company(report: NodeStatus, others: tuple[MemberView, ...]) -> list[str]:
     if presence.get("others_left") and not others:
         return ["the other members have left"]
     if (alone := network.get("alone_since")) and not presence.get("reports"):
-        return [f"alone since {alone}"]
+        elapsed = datetime.fromisoformat(report["time"]) - datetime.fromisoformat(alone)
+        return [f"alone for {duration(elapsed.total_seconds())}"]
     if others:
         more = [f"{len(others) - _NAMED_MAX} more"] if len(others) > _NAMED_MAX else []
         return [member.label for member in others[:_NAMED_MAX]] + more

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Final, Literal
 
+from murmura.node.stored.status_view.activity import ActivityView
 from murmura.node.stored.status_view.members import Away, MembersView
 from murmura.node.stored.status_view.sections import section_of
 from murmura.protocols.reach import NO_WAY_IN
@@ -31,16 +32,20 @@ def problems_of(report: NodeStatus) -> list[str]:
     return [" ".join(reason.split()) for reason in report["unhealthy_reasons"]]
 
 
-def notices_of(report: NodeStatus, members: MembersView) -> Iterator[Notice]:
+def notices_of(
+    report: NodeStatus, members: MembersView, activity: ActivityView
+) -> Iterator[Notice]:
     for problem in report["unhealthy_reasons"]:
         yield Notice("problem", members.named(problem))
     presence = report["services"].get("presence", {})
-    is_settled = report["network"]["peers"] or presence.get("others_left")
+    have_stopped = members.away and all(each.has_stopped for each in members.away)
+    needs_nobody = presence.get("others_left") or have_stopped or activity.is_finished
+    is_settled = report["network"]["peers"] or needs_nobody
     is_resting = report["services"].get("pausing", {}).get("is_resting")
     if not (report["healthy"] and (is_settled or is_resting)):
         for failure in dict.fromkeys(failed_dials(report["services"], members.away)):
             yield Notice("address", failure)
-    if not section_of(report).get("finished") and (further := further_text(members)):
+    if not activity.is_finished and (further := further_text(members)):
         yield Notice("warning", further)
     for warning in filter(None, _warnings(report)):
         yield Notice("warning", members.named(warning))
@@ -84,6 +89,7 @@ def failed_dials(services: Sections, away: Iterable[Away] = ()) -> Iterator[str]
 def _warnings(report: NodeStatus) -> Iterator[str | None]:
     yield from section_of(report).get("warnings", ())
     services = report["services"]
+    yield from services.get("pausing", {}).get("warnings", ())
     yield services.get("team", {}).get("warning")
     yield services.get("relay", {}).get("problem")
     yield services.get("history", {}).get("problem")

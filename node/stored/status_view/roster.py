@@ -53,6 +53,10 @@ class Roster:
     outlook: tuple[Fact, ...]
     """The last two as text."""
 
+    @property
+    def per_second(self) -> float:
+        return sum(row.per_second or 0.0 for row in self.rows)
+
 
 def roster_of(report: NodeStatus, members: MembersView, activity: ActivityView) -> Roster:
     rows = _rows(report, members)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import dataclass
 
 from murmura.node.stored.status_view.activity import ActivityView, activity_of
@@ -17,10 +18,12 @@ from murmura.node.stored.status_view.figures import ProgressFigures, Tile, figur
 from murmura.node.stored.status_view.lending import actions_of, lending_facts, lifetime_text
 from murmura.node.stored.status_view.members import MembersView, members_of
 from murmura.node.stored.status_view.notices import Notice, notices_of, problems_of
+from murmura.node.stored.status_view.result import result_facts
 from murmura.node.stored.status_view.roster import Roster, roster_of
 from murmura.node.stored.status_view.sections import section_of
 from murmura.node.stored.status_view.stages import Stage, stages_of
 from murmura.protocols.answers import Answers, answers_text
+from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.schema import SchemaError
 from murmura.protocols.shown import shown_all
 from murmura.protocols.status.mode import ModeSection, SampleRow
@@ -48,6 +51,8 @@ class StatusView:
     sources: tuple[Fact, ...]
     """The model and the data."""
     activity: ActivityView
+    result: tuple[Fact, ...]
+    """Empty until the end of the run."""
     notices: tuple[Notice, ...]
     figures: ProgressFigures
     tiles: tuple[Tile, ...]
@@ -56,7 +61,8 @@ class StatusView:
     """The position within a long step."""
     answers: str
     scores: tuple[Fact, ...]
-    """The parts of `answers`."""
+    answers_advice: str
+    """These two are the parts of `answers`."""
     samples: tuple[SampleView, ...]
     work: tuple[Fact, ...]
     stages: tuple[Stage, ...]
@@ -77,13 +83,16 @@ def view_of(status: NodeStatus) -> StatusView:
     run = report["run"]
     section = section_of(report)
     services = report["services"]
-    pipeline = {} if run.get("applying") else services.get("pipeline", {})
+    has_ended = report["life"]["state"] == LifecycleState.LEFT
+    pipeline = {} if run.get("applying") or has_ended else services.get("pipeline", {})
     members = members_of(report)
     stages = tuple(stages_of(pipeline, members))
     activity = activity_of(report, members, stages)
     figures = figures_of(report, members, activity)
     answers = _answers(section)
     score = answers_text(answers)
+    roster = roster_of(report, members, activity)
+    advice = f"`murmura eval {_saved_word(report)}--limit 0` asks all rows"
     task = report.get("computing")
     sources = {"model": run.get("model"), "data": run.get("data")}
     return StatusView(
@@ -92,13 +101,15 @@ def view_of(status: NodeStatus) -> StatusView:
         mode=run["mode"] or "",
         sources=tuple(Fact(label, name) for label, name in sources.items() if name),
         activity=activity,
-        notices=tuple(notices_of(report, members)),
+        result=tuple(result_facts(report, figures, roster)),
+        notices=tuple(notices_of(report, members, activity)),
         figures=figures,
-        tiles=tuple(tiles_of(figures, activity)),
+        tiles=tuple(tiles_of(figures, activity, roster)),
         members=members,
         computing=_computing(task) if task else "",
-        answers=score and f"{score}; `murmura eval --limit 0` asks all rows",
+        answers=score and f"{score}; {advice}",
         scores=tuple(score_facts(answers)),
+        answers_advice=advice,
         samples=tuple(
             SampleView(prefix, item["step"], item["prompt"], item["text"])
             for prefix, item in samples_of(section)
@@ -107,7 +118,7 @@ def view_of(status: NodeStatus) -> StatusView:
         stages=stages,
         findings=tuple(pipeline_facts(pipeline, members, stages)),
         averaging=tuple(averaging_facts(services.get("collective", {}))),
-        roster=roster_of(report, members, activity),
+        roster=roster,
         membership=tuple(membership_facts(report)),
         lending=tuple(lending_facts(report)),
         lifetime=lifetime_text(report),
@@ -120,6 +131,12 @@ def samples_of(section: ModeSection) -> list[tuple[str, SampleRow]]:
     taught = section.get("taught_sample")
     found = [("held out: " if taught else "", section.get("sample")), ("taught: ", taught)]
     return [(prefix, item) for prefix, item in found if item]
+
+
+def _saved_word(report: NodeStatus) -> str:
+    """Return the saved model as an argument with its space, or an empty string."""
+    result = report["run"].get("result")
+    return f"{shlex.quote(result['path'])} " if result and result["path"] else ""
 
 
 def _computing(task: ComputingStatus) -> str:

@@ -171,7 +171,7 @@ def test_a_service_that_keeps_failing(fleet, tmp_path):
 
 
 def test_a_node_at_its_memory_limit(fleet):
-    node = fleet.found("collective", "--memory-max-mb", "256")
+    node = fleet.found("collective", *HELPER, "--memory-max-mb", "256")
     fleet.fires(node, "MurmuraMemoryShort")
     fleet.shows(MEMORY_LIMIT)
 

@@ -42,9 +42,11 @@ STATUS: dict[str, Any] = {
         "seconds_left": 3600,
         "model": "owner/tiny",
         "data": "faq.csv",
+        "steps": 120,
         "tokens_per_sample": None,
         "learning_rate": None,
         "applying": None,
+        "result": None,
     },
     "computing": None,
     "network": {

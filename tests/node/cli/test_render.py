@@ -18,9 +18,11 @@ def test_the_first_screen_says_how_training_goes_who_is_here_and_what_is_wrong()
     assert list(status_lines(STATUS)) == [
         "training   no: no peer for 31 s",
         "loss       2.346",
-        "members    attic, alone since 2026-08-23T10:14:31.000Z, clock off by -0.7 s",
+        "members    attic, alone for 31 s, clock off by -0.7 s",
         "traffic    1.5 GB sent and 900.0 MB received since startup",
         "run        try abababab pipeline",
+        "model      owner/tiny",
+        "data       faq.csv",
         "state      isolated for 1 min 2 s: no peer for 31 s",
         "problem    isolated: no peer for 31 s",
         f"           /ip4/198.51.100.9/tcp/4001/p2p/{PEER}: connection refused",

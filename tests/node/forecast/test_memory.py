@@ -61,6 +61,14 @@ def test_a_bound_on_memory_is_what_it_has_to_fit_into() -> None:
         check_fits(run, NodeConfig(memory_max_mb=256))
 
 
+def test_a_small_model_is_refused_under_a_limit_that_the_program_exceeds() -> None:
+    run = run_of(stages=1)
+    with pytest.raises(ConfigError, match=r"needs at least 5\d\d MB") as caught:
+        check_fits(run, NodeConfig(memory_max_mb=300, device="cpu"))
+    check_fits(run, NodeConfig(memory_max_mb=int(caught.value.hint.split()[-1][:-1]), device="cpu"))
+    check_fits(run, NodeConfig(memory_max_mb=300, host=False, train=False))
+
+
 def test_a_fetched_run_reads_only_where_it_is_allowed_to(tmp_path: Path) -> None:
     fetched, own = NodeConfig(join="x"), NodeConfig(run="run.toml")
     secret = run_of("/etc/passwd")

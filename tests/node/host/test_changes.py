@@ -5,8 +5,9 @@ import pytest
 from murmura.node.commands.cli import entry
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.changes import FILE
-from murmura.node.machine.host.changing import outranked_flags, record_start
-from murmura.node.machine.host.config import load
+from murmura.node.machine.host.changing import outranked_flags, parse_changes, record_start
+from murmura.node.machine.host.config import NodeConfig, load
+from murmura.protocols.pausing import Hours, hours_from_text
 
 
 @pytest.fixture(autouse=True)
@@ -51,6 +52,8 @@ def test_a_change_outranks_the_file_until_that_entry_is_edited(settings_file):
         ("threads", "0"),
         ("upload_mbit_s", "nan"),
         ("schedule_hours", "9"),
+        ("schedule_hours", "never"),
+        ("upload_mbit_s", "off"),
         ("data", "x"),
         ("x", "1"),
     ],
@@ -58,6 +61,20 @@ def test_a_change_outranks_the_file_until_that_entry_is_edited(settings_file):
 def test_a_mistake_changes_nothing(tmp_path, key, value):
     assert change(key, value) == 78
     assert not (tmp_path / FILE).exists()
+
+
+@pytest.mark.parametrize(
+    ("key", "word"),
+    [("schedule_hours", "Always"), ("memory_max_mb", "unlimited"), ("schedule_gpu_mb", "never")],
+)
+def test_a_word_for_no_limit_restores_the_default(key, word):
+    assert parse_changes({key: word}) == {key: getattr(NodeConfig(), key)}
+
+
+@pytest.mark.parametrize("dash", ["\N{EN DASH}", " \N{EM DASH} ", " - ", " to "])
+def test_hours_may_have_any_dash(dash):
+    [hours] = parse_changes({"schedule_hours": f"22:00{dash}07:00"})["schedule_hours"]
+    assert hours_from_text(hours) == Hours(22 * 60, 7 * 60)
 
 
 @pytest.mark.parametrize("text", ["", "[]", '{"values": {"threads": 0}, "earlier": {}}'])

@@ -9,10 +9,12 @@ import trio
 from murmura.node.errors import NodeError
 from murmura.node.http import actions, server
 from murmura.node.http.app import build_control_app
+from murmura.node.http.farewell import Farewell
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.public_address import consent_text
 from testkit.patience import PATIENCE_S
 from tests.node.cli.samples import SLOW_PEER, paused_status, serving_status
+from tests.node.http.browsing import expect_text, press
 from tests.node.http.serving import serving
 
 pytestmark = pytest.mark.process
@@ -21,17 +23,20 @@ CONTROLS = "a, button, input, select, textarea, summary, [tabindex], [role=butto
 RECORD_CLICKS = """controls => addEventListener(
     "pointerdown", ({ target }) => target.closest(controls)?.setAttribute("data-clicked", ""))"""
 
+CHECKBOXES = {"schedule_on_battery": False, "keep_awake": False}
+
 
 class FakeNode:
     def __init__(self):
         self.status = serving_status()
         self.steps = 100
         self.reach = "local"
-        self.settings = {}
+        self.settings = dict(CHECKBOXES)
         self.calls = []
         self.app = build_control_app(
             status=lambda: self.status,
             history=self._history,
+            farewell=Farewell(),
             commands={name: partial(self._answer, name) for name in actions._ACTIONS},
             secret="secret",
         )
@@ -50,12 +55,15 @@ class FakeNode:
         if name == "invite":
             return {
                 "join_command": f"murmura join {self.reach}",
+                "addresses": [],
+                "own_addresses": [],
                 "secret": True,
                 "reach": self.reach,
                 "internet": self.settings.get("internet") == "true",
                 "internet_consent": consent_text(NodeConfig()),
             }
-        self.calls.append((name, params))
+        if name != "settings":
+            self.calls.append((name, params))
         if name == "connect":
             if params["code"] != "right":
                 raise NodeError("invalid reply code", "copy the whole code")
@@ -67,7 +75,7 @@ class FakeNode:
             self.status = paused_status(is_manual=True, outside_hours=True, hours_waived=False)
         elif name != "settings":
             self.status = serving_status()
-        return {"settings": self.settings}
+        return {"settings": self.settings, "warnings": []}
 
 
 @pytest.fixture
@@ -75,14 +83,6 @@ def node(monkeypatch):
     for module in (server, actions):
         monkeypatch.setattr(module, "REQUEST_S", 2)
     return FakeNode()
-
-
-def press(page, button):
-    page.click(f'button:text-is("{button}")')
-
-
-def expect_text(page, box, text):
-    page.wait_for_selector(f'{box}:has-text("{text}")')
 
 
 def pause_and_resume(page, node):
@@ -99,6 +99,8 @@ def pause_and_resume(page, node):
 
 def change_settings(page, node):
     page.click("#limits summary")
+    page.fill("[name=threads]", "9")
+    press(page, "Discard changes")
     expected = {}
     for field in page.locator("#settings input").all():
         field.click()
@@ -158,11 +160,15 @@ def zoom(page, node, chart):
     expect_steps(0, 100)
     page.click(f"#{chart}-zoom")
     expect_steps(50, 100)
-    drag(page, page.locator(f"#{chart} .u-over"), (0.19, 0.61))
+    node.steps = 150
+    page.evaluate("turn(0)")
+    expect_steps(50, 150)
+    drag(page, page.locator(f"#{chart} .u-over"), (0.095, 0.305))
     expect_steps(60, 80)
     node.steps = 120
     page.evaluate("turn(0)")
     expect_steps(60, 80)
+    expect_text(page, f"#{chart} + .zoom", "Later steps are hidden")
     page.click(f"#{chart}-reset")
     expect_steps(0, 120)
 
@@ -204,7 +210,7 @@ def test_actions_wait_for_a_restart_and_the_last_click_wins(opened, node):
         expect_text(page, "#state", "paused")
         assert page.locator("#controls :is(.bad, .waiting)").count() == 0
         assert page.input_value("[name=upload_mbit_s]") == "7"
-    assert node.settings == {}
+    assert node.settings == CHECKBOXES
     assert sorted(restarted.calls) == [("configure", {"threads": "2"}), ("pause", {"for_s": 7200})]
 
 

@@ -37,3 +37,10 @@ def test_columns_are_short_and_keep_what_is_not_known() -> None:
         "peers": [3, 3],
         "run_samples_per_second": [None, None],
     }
+
+
+def test_this_node_is_never_drawn_faster_than_all_members() -> None:
+    history = History(1.0)
+    for at_s, whole in enumerate((8.0, 30.0, None)):
+        history.add(Point(at_s, 0, None, None, 10.0, 2, whole))
+    assert history.columns()["samples_per_second"] == [8.0, 10.0, 10.0]

@@ -286,10 +286,10 @@ def test_every_notice_is_shown_as_text(opened: Any) -> None:
 
 
 def test_a_paused_node_says_why_and_until_when(opened: Any) -> None:
-    with served(paused_status(reason="outside of schedule_hours", seconds_left=7200)) as port:
+    with served(paused_status(reason="outside of its hours", seconds_left=7200)) as port:
         page = opened(f"http://127.0.0.1:{port}/")
         assert page.inner_text("#state.idle") == "paused"
-        assert page.inner_text("#reason") == "outside of schedule_hours; resumes in 2 h 0 min"
+        assert page.inner_text("#reason") == "outside of its hours; resumes in 2 h 0 min"
         for claim in ("has not started", "No work", "time left"):
             assert claim not in page.inner_text("main")
 

@@ -506,7 +506,7 @@ def test_a_node_that_is_alone_says_so_and_since_when(tmp_path: Path) -> None:
         world.network.crash(other.peer_id)
         await trio.sleep(3600)
         assert "alone since 1970-01-01T00:03:" in one_line(first)
-        assert "alone since 1970-01-01T00:03:" in unhealthy_reasons(first)[0]
+        assert unhealthy_reasons(first)[0].startswith("isolated: alone for 59 min")
 
     play(tmp_path, scene)
 

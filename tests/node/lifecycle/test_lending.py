@@ -96,6 +96,14 @@ def test_a_short_use_neither_starts_nor_ends_a_pause():
     assert [each.now_s for each in facts if core.observe(each)] == [20, 25, 140, 145, 260]
 
 
+def test_a_program_that_has_ended_is_not_said_to_run():
+    core = Pausing()
+    assert core.observe(Facts(now_s=0, now_unix_s=0, minute=0, rival="game runs")) == "game runs"
+    assert core.free_s is None
+    assert core.observe(Facts(now_s=5, now_unix_s=5, minute=0)).endswith("a moment ago")
+    assert core.free_s == 125
+
+
 def test_a_node_yields_the_gpu_and_returns(tmp_path, monkeypatch):
     readings = []
     used_mb = [300]

@@ -1,6 +1,7 @@
 """What a status means, and that the terminal displays all show it."""
 
 import io
+import re
 import subprocess
 import sys
 
@@ -16,6 +17,7 @@ from murmura.node.stored.status_view.view import view_of
 from murmura.protocols.presence import PROBLEM_MAX
 from tests.node.cli.samples import (
     NOTICES,
+    PEER,
     SLOW_PEER,
     STAGES,
     paused_status,
@@ -105,9 +107,55 @@ def test_a_finished_node_says_for_whom_it_stays(display):
     assert "waiting for cellar to get the final model" in display(status)
 
 
-def test_the_validation_loss_has_its_step_if_the_curves_are_known():
-    status = serving_status(held_out_loss=2.8) | {"history": {"validation": [[0, 5.5], [20, 2.8]]}}
-    assert "2.8 at 20" in [tile.text for tile in view_of(status).tiles]
+@pytest.mark.parametrize(
+    ("own_step", "line"),
+    [(0, "validation loss 1.5 at step 20\n"), (30, "validation loss 5.5 at step 30, best")],
+)
+def test_the_latest_validation_loss_is_shown_with_its_step(own_step, line):
+    own = {"held_out_loss": 5.5, "best_held_out_loss": 5.5, "best_step": own_step}
+    status = serving_status(held_out_step=own_step, **own)
+    status["services"]["presence"] = {"validation": {"step": 20, "loss": 1.5}}
+    assert line in plain(status)
+
+
+def test_a_paused_node_shows_its_recorded_progress():
+    status = paused_status(reason="why")
+    status["services"]["history"] = {"step": 41, "loss": 2.5, "validation": {"step": 9, "loss": 3}}
+    assert "no: why; step 41 of 120\nloss       2.5, validation loss 3 at step 9" in plain(status)
+
+
+@pytest.mark.parametrize("display", [plain, live])
+def test_a_saved_model_is_named_before_it_has_a_score(display):
+    status = serving_status(step=120, held_out_loss=2.8, held_out_step=100)
+    status["run"]["result"] = {"path": "/tuned", "step": 120, "loss": None, "advice": "try it"}
+    assert re.search(r"saved +/tuned *\nnext +try it", display(status))
+    status["run"]["result"] |= {"step": 100, "loss": 2.8}
+    assert re.search(
+        r"/tuned, the model of step 100 *\nresult +validation loss 2.8", display(status)
+    )
+
+
+def test_a_member_that_the_mode_counts_but_no_longer_lists_is_gone():
+    status = serving_status(peers=2, members=[])
+    status["services"]["presence"] = {"absent": [{"peer_id": SLOW_PEER}]}
+    assert view_of(status).figures.members == 1
+
+
+@pytest.mark.parametrize(("uptime_s", "is_told"), [(50, True), (900, False)])
+def test_a_member_may_be_further_only_if_this_node_has_been_stopped(uptime_s, is_told):
+    status = serving_status()
+    status["node"]["uptime_seconds"] = uptime_s
+    contact = {"peer_id": SLOW_PEER, "seconds_ago": 100, "may_be_further": True}
+    status["services"]["presence"] = {"last_contacts": [contact]}
+    assert ("may have trained further" in plain(status)) == is_told
+
+
+def test_no_member_is_faster_than_the_run():
+    status = serving_status(samples_per_second=3.0)
+    row = {"peer_id": PEER, "name": None, "accepted": 9, "unconfirmed": 0, "per_second": 500.0}
+    status["run"]["tokens_per_sample"] = 100
+    status["services"]["contributions"] = {"unit": "tokens", "contributors": [row]}
+    assert {tile.label: tile.text for tile in view_of(status).tiles}["tokens/s"] == "500"
 
 
 def test_the_view_needs_neither_the_daemon_nor_a_display():

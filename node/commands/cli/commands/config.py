@@ -9,7 +9,13 @@ from typing import Any
 import click
 
 from murmura.node.commands.cli.chosen_node import ChosenNode
-from murmura.node.commands.cli.options import json_option, node_options, print_json, text_options
+from murmura.node.commands.cli.options import (
+    json_option,
+    node_options,
+    print_json,
+    print_note,
+    text_options,
+)
 from murmura.node.commands.create.draft import toml
 from murmura.node.errors import ConfigError, NotRunningError
 from murmura.node.machine.host.changes import CHANGEABLE
@@ -63,11 +69,10 @@ def change(*, key: str, value: str, as_json: bool, node: ChosenNode) -> None:
     loaded = node.settings()
     try:
         with node.connect() as client:
-            applies = (
-                "after the node restarts itself"
-                if client.call("configure", **texts)["reloads"]
-                else "now"
-            )
+            answer = client.call("configure", **texts)
+        applies = "after the node restarts itself" if answer["reloads"] else "now"
+        for warning in answer.get("warnings", ()):
+            print_note(f"warning: {warning}")
     except NotRunningError:
         make_private_dir(loaded.paths.state_dir)
         store_changes(loaded, values)
