@@ -67,7 +67,7 @@ class Details:
     hours: Annotated[tuple[Hours, ...], Size(0, 16)] = ()
     """When the member trains, in UTC; empty for any time."""
     validation: Validation | None = None
-    """Its latest one, if all members validate on the same data."""
+    """Its latest one, if all members validate one model on the same data."""
     data_name: Annotated[str, Size(0, DATA_NAME_MAX)] = ""
     """The name of its operator's copy, if it lets members download that."""
 

@@ -153,7 +153,7 @@ def test_a_member_that_joins_late_shows_the_runs_latest_validation_loss():
         keys = {"training.steps": 500, "training.evaluate_every": 100}
         run = Run(world, KINDS["collective"].with_keys(keys))
         [a] = await run.start(a="")
-        await world.until(lambda: view(a).figures.validation_step)
+        await world.until(lambda: a.step > 100)
         await run.join(b := world.node("b"), a)
         await world.until(lambda: b.step > 100)
         theirs, own = view(a).figures, view(b).figures

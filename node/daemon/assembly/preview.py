@@ -65,7 +65,10 @@ def preview(
     with prepared(helper) as startup:
         visit = partial(_visit, startup, heard, follows=effective.config.follow)
         try:
-            (run_loop or partial(trio.run, _until_interrupted))(visit)
+            if run_loop:
+                run_loop(visit)
+            else:
+                trio.run(_until_interrupted, visit)
         except BaseExceptionGroup as group:
             if group.subgroup(KeyboardInterrupt):
                 raise KeyboardInterrupt from group
@@ -95,7 +98,7 @@ def _later_run(paths: Paths, run_id: RunID) -> RunSpec:
         raise NodeError(f"the team has moved to a later run: {error.reason}") from error
 
 
-async def _until_interrupted(visit: Callable[[], Awaitable[bool]]) -> bool:
+async def _until_interrupted(visit: Callable[[], Awaitable[bool]]) -> None:
     """Python's own handler is off if SIGINT was ignored at startup, and a finalizer may swallow it."""
 
     async def interrupt(received: AsyncIterator[int]) -> None:
@@ -107,7 +110,6 @@ async def _until_interrupted(visit: Callable[[], Awaitable[bool]]) -> bool:
             nursery.start_soon(interrupt, received)
             await visit()
             nursery.cancel_scope.cancel()
-    return False
 
 
 async def _visit(startup: Startup, heard: _Heard, *, follows: bool, **seams: Any) -> bool:

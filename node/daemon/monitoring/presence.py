@@ -107,7 +107,7 @@ class Presence:
         absent = self._contacts.without(self.table.reports)
         hours = {contact.peer: contact.hours for contact in self._contacts.contacts}
         hours[self._machine.peer_id] = self._own_hours()
-        validation = self.table.validation_until(self._participation.progress().step or 0)
+        latest = self.table.validation_until(self._participation.progress().step or 0)
         return {
             "reports": [
                 {
@@ -141,7 +141,7 @@ class Presence:
             ],
             "responding": self.table.responding,
             "others_left": self.table.others_left,
-            "validation": validation and {"step": validation.step, "loss": validation.loss},
+            "validation": {"step": latest.step, "loss": latest.loss} if latest else None,
         }
 
     @property
@@ -248,7 +248,7 @@ class Presence:
         entries = participation.checkpoints.best.history.entries
         return Details(
             hours=self._own_hours(),
-            validation=entries[-1] if entries else None,
+            validation=entries[-1] if entries and run.shares_steps else None,
             data_name=name if len(name.encode()) <= DATA_NAME_MAX else "",
         )
 

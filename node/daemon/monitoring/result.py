@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 
+from murmura.node.daemon.completion.delivery import Delivery
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.modes import info_of
 from murmura.protocols.run import RunSpec
@@ -12,13 +13,12 @@ from murmura.protocols.status.node import ResultStatus
 
 def result_of(participation: Participation) -> ResultStatus | None:
     """Return None until the run has finished, or a job has saved its model ahead of the score."""
-    run = participation.membership.spec
-    progress = participation.progress()
-    saved = participation.saved
-    is_saved = saved is not None and run is not None and saved.steps == run.training.steps
-    if run is None or not (is_saved or progress.finished or participation.had_finished):
+    if (run := participation.membership.spec) is None:
         return None
-    if not (saved and is_saved):
+    saved = participation.saved
+    if saved is None or saved.steps != run.training.steps:
+        if not _has_finished(participation):
+            return None
         return {"path": None, "step": None, "loss": None, "advice": _advice(participation)}
     step = saved.step or run.training.steps
     return {
@@ -32,6 +32,13 @@ def result_of(participation: Participation) -> ResultStatus | None:
 def trial_command(run: RunSpec, path: str) -> str:
     """Return the command that talks to an export. `path` is a shell word."""
     return f"murmura chat {path}" if run.data.has_roles else f'murmura generate {path} "Some text"'
+
+
+def _has_finished(participation: Participation) -> bool:
+    """The mode does not tell during a drain, or while the model waits on disk for its owner."""
+    delivery = participation.machine.services.find(Delivery)
+    has_rested = delivery is not None and delivery.has_rested
+    return has_rested or participation.had_finished or bool(participation.progress().finished)
 
 
 def _advice(participation: Participation) -> str | None:

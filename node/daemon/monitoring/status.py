@@ -192,12 +192,13 @@ def _run(participation: Participation) -> RunStatus:
     left_s = participation.curves.seconds_left
     state_dir = participation.machine.paths.state_dir
     place = participation.transfers.data_place
+    reported = participation.reported_data
     return {
         "run_id": str(membership.run_id),
         "name": run.name if run else None,
         "mode": run.mode if run else None,
         "model": model_name(run, state_dir) if run else None,
-        "data": run and data_name(run, place, state_dir, reported=participation.reported_data),
+        "data": data_name(run, place, state_dir, reported=reported) if run else None,
         "steps": run.training.steps if run and not run.data.is_scripted else None,
         "private": membership.run_key is not None,
         "seconds_left": None if left_s is None else round(left_s),

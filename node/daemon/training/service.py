@@ -451,9 +451,10 @@ class TrainingService:
         recorded = participation.timeline.validation
         if participation.run.amendment and recorded and recorded[0].step == first_step:
             initial = recorded[0].loss
-        newest = (*recorded[-1:], *history.entries[-2:])
+        steps = {record.loss: record.step for record in recorded[-1:]}
+        steps |= {entry.loss: entry.step for entry in history.entries[-2:]}
         return {
-            "held_out_step": next((e.step for e in reversed(newest) if e.loss == loss), None),
+            "held_out_step": steps.get(loss),
             "initial_held_out_loss": initial,
             "best_held_out_loss": history.best.loss if history.best else None,
             "best_step": history.best.step if history.best else None,

@@ -87,9 +87,11 @@ def figures_of(report: NodeStatus, members: MembersView, activity: ActivityView)
         members=count,
     )
     services = report["services"]
-    if section.get("step") is None:
-        figures = _as_recorded(figures, services.get("history", {}))
-    return _with_newer(figures, services.get("presence", {}).get("validation"))
+    if section.get("step") is None and (recorded := services.get("history")):
+        figures = _as_recorded(figures, recorded)
+    reported = services.get("presence", {}).get("validation")
+    is_outdated = activity.is_finished and reported and reported["step"] != figures.steps
+    return figures if is_outdated else _with_newer(figures, reported)
 
 
 def _as_recorded(figures: ProgressFigures, recorded: HistorySection) -> ProgressFigures:

@@ -19,7 +19,7 @@ def result_facts(report: NodeStatus, figures: ProgressFigures, roster: Roster) -
         yield Fact("saved", path if is_last else f"{path}, the model of step {result['step']:,}")
     if (loss := _final_loss(result["loss"], figures)) is not None:
         initial = "" if figures.initial_loss is None else f", from {figures.initial_loss:.4g}"
-        yield Fact("result", f"validation loss {loss:.4g}{initial}")
+        yield Fact("score", f"validation loss {loss:.4g}{initial}")
     total = sum(row.total for row in roster.rows)
     own = sum(row.total for row in roster.rows if row.peer_id == report["node"]["peer_id"])
     if own < total:

@@ -59,7 +59,7 @@ class Roster:
 
 
 def roster_of(report: NodeStatus, members: MembersView, activity: ActivityView) -> Roster:
-    rows = _rows(report, members)
+    rows = _rows(report, members, is_finished=activity.is_finished)
     now_s = datetime.fromisoformat(report["time"]).timestamp()
     workers = list(_workers(report, rows, now_s))
     left_s = activity.seconds_left and seconds_to_end(activity.seconds_left, workers, now_s)
@@ -110,7 +110,7 @@ def _remarks(row: RosterRow, unit: str) -> Iterator[str]:
     yield total
 
 
-def _rows(report: NodeStatus, members: MembersView) -> tuple[RosterRow, ...]:
+def _rows(report: NodeStatus, members: MembersView, *, is_finished: bool) -> tuple[RosterRow, ...]:
     section = section_of(report)
     services = report["services"]
     presence = services.get("presence", {})
@@ -132,11 +132,12 @@ def _rows(report: NodeStatus, members: MembersView) -> tuple[RosterRow, ...]:
     def row(peer: str) -> RosterRow:
         its = work.get(peer)
         total = its.get("total", its["accepted"] + its["unconfirmed"]) if its else 0
-        is_working = its and not (absences[peer] or its.get("is_idle") or section.get("finished"))
+        is_working = its and not (absences[peer] or its.get("is_idle") or is_finished)
+        role = role_text(roles.get(peer, ""))
         return RosterRow(
             peer_id=peer,
             name=members.name_of(peer),
-            role="" if absences[peer] else role_text(roles.get(peer, "")),
+            role="" if absences[peer] or (is_finished and role == "trains") else role,
             absence=absences[peer],
             has_left=peer in left,
             per_second=its.get("per_second") if its and is_working else None,

@@ -75,7 +75,7 @@ def test_a_job_ends_with_its_result_and_without_an_error(opened, tmp_path_factor
         assert result == facts(hidden, "#result")
         printed = owner.out.read_text() + owner.log.read_text()
         loss = float(re.search(r"Validation loss: (\d+\.\d+)", printed)[1])
-        assert float(result["result"].split()[2].rstrip(",")) == pytest.approx(loss, abs=1e-3)
+        assert float(result["score"].split()[2].rstrip(",")) == pytest.approx(loss, abs=1e-3)
         assert result["saved"] == str(folder / "o/shelves.safetensors")
         assert "export" not in owners.inner_text("body")
         run_advice(owners, "generate", folder)

@@ -131,7 +131,7 @@ def test_a_saved_model_is_named_before_it_has_a_score(display):
     assert re.search(r"saved +/tuned *\nnext +try it", display(status))
     status["run"]["result"] |= {"step": 100, "loss": 2.8}
     assert re.search(
-        r"/tuned, the model of step 100 *\nresult +validation loss 2.8", display(status)
+        r"/tuned, the model of step 100 *\nscore +validation loss 2.8", display(status)
     )
 
 
