@@ -8,7 +8,9 @@ import re
 from pathlib import Path
 from typing import Final
 
+from murmura.node.modes import info_of
 from murmura.protocols.run import RunSpec
+from murmura.protocols.run.traits import Feature
 from murmura.protocols.shown import parameters_text
 
 _HUB_CACHE: Final = re.compile(r"/(?:models|datasets)--([^/]+)/")
@@ -24,7 +26,15 @@ def model_name(run: RunSpec, state_dir: Path) -> str:
     name = model.published.name if model.published else place_name(model.folder, state_dir)
     adapters = f"adapters of rank {model.lora.rank}" if model.lora else ""
     size = f"a {kind} with {parameters_text(sizes.parameters)} parameters"
-    return ", ".join(filter(None, (name, size, adapters)))
+    experts = "plus remote experts" if _adds_experts(run) else ""
+    return ", ".join(filter(None, (name, size, adapters, experts)))
+
+
+def _adds_experts(run: RunSpec) -> bool:
+    """A mode that splits a built-in model, but not into stages, adds parameters of its own."""
+    if run.model.directory or not run.traits.has(Feature.SPLIT_MODEL):
+        return False
+    return not info_of(run.mode).stages(run)
 
 
 def data_name(run: RunSpec, place: str, state_dir: Path, *, reported: str = "") -> str | None:

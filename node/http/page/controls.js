@@ -157,15 +157,15 @@ function reachText({ reach, internet, is_loopback: isLoopback }) {
   return `Run this on another machine in this network.${internet ? " Machines elsewhere need a relay: see `murmura help connecting`." : ""}`;
 }
 
-let offered = null; // the invite that is shown
+let shownInvite = null;
 
 // A new invite also lists the members that have joined, which does not outdate the earlier one.
 const stillWorks = (old, { own_addresses: own, ...invite }) =>
   ["run_id", "reach", "note", "relay_addresses"].every((key) => String(old[key]) === String(invite[key])) && own.every((address) => old.addresses.includes(address));
 
 function showInvite(invite) {
-  if (!(offered && stillWorks(offered, invite))) {
-    offered = invite;
+  if (!(shownInvite && stillWorks(shownInvite, invite))) {
+    shownInvite = invite;
     byId("invite").textContent = invite.join_command;
     if (byId("copied").textContent) say(byId("copied"), "The invite has changed. Copy it again.");
   }

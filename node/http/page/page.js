@@ -213,7 +213,8 @@ function showStatus(status) {
   list(byId("sources"), pairs(view.sources));
   showActivity(view);
   byId("ending").hidden = !view.result.length;
-  byId("exited").hidden = status.life.state !== "left";
+  byId("swarm").hidden = status.life.state === "left";
+  byId("exited").hidden = !byId("swarm").hidden;
   list(byId("result"), pairs(view.result));
   showMessages("problems", view.notices.filter(({ kind }) => kind === "problem").map(({ text }) => text));
   showMessages("warnings", view.notices.filter(({ kind }) => kind !== "problem").map(({ text }) => text));

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
 from murmura.node.stored.status_view.members import MembersView
-from murmura.node.stored.status_view.sections import section_of
+from murmura.node.stored.status_view.sections import has_exited, section_of
 from murmura.node.stored.status_view.stages import Stage, paused_holder
 from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.shown import duration, listed
@@ -78,7 +78,7 @@ def activity_of(report: NodeStatus, members: MembersView, stages: Sequence[Stage
         return _applying(number, report)
     section = section_of(report)
     state = report["life"]["state"]
-    if state == LifecycleState.LEFT or (state == LifecycleState.DRAINING and _has_result(report)):
+    if has_exited(report) or (state == LifecycleState.DRAINING and _has_result(report)):
         return _ended(report)
     is_finished = bool(section.get("finished"))
     missing = [f"stage {stage.number}" for stage in stages if stage.is_missing]
@@ -99,9 +99,7 @@ def activity_of(report: NodeStatus, members: MembersView, stages: Sequence[Stage
         idle_reason=reason if is_idle else "",
         waiting_for=waiting_for,
         seconds_left=seconds_left,
-        summary=f"no: {reason}{_paused_at(report)}"
-        if is_idle
-        else _progress(report, waiting_for, seconds_left),
+        summary=_idle(report, reason) if is_idle else _progress(section, waiting_for, seconds_left),
     )
 
 
@@ -110,7 +108,7 @@ def _has_result(report: NodeStatus) -> bool:
 
 
 def _ended(report: NodeStatus) -> ActivityView:
-    """The node exits, so it waits for nothing."""
+    """The process ends, so what its mode waits for no longer matters."""
     is_finished = _has_result(report)
     word = "finished" if is_finished else "stopped"
     reason = "" if is_finished else "the command that started this node resumes the run"
@@ -182,19 +180,18 @@ def _reason(report: NodeStatus) -> str:
     return f"{reason}; {remedy} ends the pause"
 
 
-def _paused_at(report: NodeStatus) -> str:
+def _idle(report: NodeStatus, reason: str) -> str:
     step = report["services"].get("history", {}).get("step")
     if step is None or report["life"]["state"] != LifecycleState.PAUSED:
-        return ""
-    return f"; {_position(step, report['run'].get('steps'))}"
+        return f"no: {reason}"
+    return f"no: {reason}; {_position(step, report['run'].get('steps'))}"
 
 
 def _position(step: int, steps: int | None) -> str:
     return f"step {step:,}" + (f" of {steps:,}" if steps else "")
 
 
-def _progress(report: NodeStatus, waiting_for: str, left_s: float | None) -> str:
-    section = section_of(report)
+def _progress(section: ModeSection, waiting_for: str, left_s: float | None) -> str:
     step = section.get("step")
     steps = section.get("steps")
     parts = [f"waiting for {waiting_for}"] if waiting_for else []

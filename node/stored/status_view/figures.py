@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from murmura.node.stored.status_view.activity import ActivityView
 from murmura.node.stored.status_view.members import MembersView
 from murmura.node.stored.status_view.roster import Roster
-from murmura.node.stored.status_view.sections import section_of
+from murmura.node.stored.status_view.sections import has_exited, section_of
 from murmura.protocols.shown import duration
 from murmura.protocols.status.mode import ModeSection
 from murmura.protocols.status.node import NodeStatus
@@ -58,13 +58,13 @@ def figure_text(value: float | None) -> str | None:
 
 def figures_of(report: NodeStatus, members: MembersView, activity: ActivityView) -> ProgressFigures:
     section = section_of(report)
-    count = section.get("peers")
+    count = None if has_exited(report) else section.get("peers")
     present = {members.own_id, *(each.peer_id for each in members.others if each.takes_part)}
     if count and any(row["peer_id"] not in present for row in section.get("members", ())):
         count = min(count, len(present))
     elif count and members.absent:  # a mode may count a member for longer than it lists it
         count = min(count, 1 + len(members.others))
-    rates: ModeSection = {} if activity.word in ("waiting", "stopped") else section
+    rates: ModeSection = {} if activity.word == "waiting" or has_exited(report) else section
     delivery = report["services"].get("delivery", {})
     final_step = delivery.get("final_step")  # its model may not be loaded
     figures = ProgressFigures(

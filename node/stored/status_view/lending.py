@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from murmura.node.stored.status_view.facts import Fact
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.node.stored.status_view.sections import has_exited
 from murmura.protocols.shown import counted, listed, size_text
 from murmura.protocols.status.node import NodeStatus
 
@@ -38,7 +38,7 @@ def lifetime_text(report: NodeStatus) -> str:
 
 def actions_of(report: NodeStatus) -> Iterator[str]:
     """Name the commands that would change whether the node trains."""
-    if report["life"]["state"] == LifecycleState.LEFT:
+    if has_exited(report):
         return
     pausing = report["services"].get("pausing", {})
     yield "resume" if pausing.get("is_manual") else "pause"

@@ -11,7 +11,7 @@ from typing import Final
 from murmura.node.stored.status_view.activity import SPARE, ActivityView, role_text
 from murmura.node.stored.status_view.facts import Fact
 from murmura.node.stored.status_view.members import MembersView, ago, by_name
-from murmura.node.stored.status_view.sections import section_of
+from murmura.node.stored.status_view.sections import has_exited, section_of
 from murmura.protocols.end_date import Worker, seconds_to_end
 from murmura.protocols.pausing import MINUTES, Hours
 from murmura.protocols.status.node import NodeStatus
@@ -113,6 +113,7 @@ def _remarks(row: RosterRow, unit: str) -> Iterator[str]:
 def _rows(report: NodeStatus, members: MembersView, *, is_finished: bool) -> tuple[RosterRow, ...]:
     section = section_of(report)
     services = report["services"]
+    has_ended = has_exited(report)
     presence = services.get("presence", {})
     work = {r["peer_id"]: r for r in services.get("contributions", {}).get("contributors", ())}
     left = {row["peer_id"]: row["seconds_ago"] for row in presence.get("left", ())}
@@ -132,12 +133,12 @@ def _rows(report: NodeStatus, members: MembersView, *, is_finished: bool) -> tup
     def row(peer: str) -> RosterRow:
         its = work.get(peer)
         total = its.get("total", its["accepted"] + its["unconfirmed"]) if its else 0
-        is_working = its and not (absences[peer] or its.get("is_idle") or is_finished)
+        is_working = its and not (absences[peer] or its.get("is_idle") or is_finished or has_ended)
         role = role_text(roles.get(peer, ""))
         return RosterRow(
             peer_id=peer,
             name=members.name_of(peer),
-            role="" if absences[peer] or (is_finished and role == "trains") else role,
+            role="" if absences[peer] or has_ended or (is_finished and role == "trains") else role,
             absence=absences[peer],
             has_left=peer in left,
             per_second=its.get("per_second") if its and is_working else None,

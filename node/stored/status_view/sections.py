@@ -2,8 +2,14 @@
 
 from __future__ import annotations
 
+from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.status.mode import ModeSection
 from murmura.protocols.status.node import NodeStatus, named_sections
+
+
+def has_exited(report: NodeStatus) -> bool:
+    """Tell whether this is a node's last status, in which nothing about the present applies."""
+    return report["life"]["state"] == LifecycleState.LEFT
 
 
 def section_of(report: NodeStatus) -> ModeSection:

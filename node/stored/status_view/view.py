@@ -20,10 +20,9 @@ from murmura.node.stored.status_view.members import MembersView, members_of
 from murmura.node.stored.status_view.notices import Notice, notices_of, problems_of
 from murmura.node.stored.status_view.result import result_facts
 from murmura.node.stored.status_view.roster import Roster, roster_of
-from murmura.node.stored.status_view.sections import section_of
+from murmura.node.stored.status_view.sections import has_exited, section_of
 from murmura.node.stored.status_view.stages import Stage, stages_of
 from murmura.protocols.answers import Answers, answers_text
-from murmura.protocols.lifecycle import LifecycleState
 from murmura.protocols.schema import SchemaError
 from murmura.protocols.shown import shown_all
 from murmura.protocols.status.mode import ModeSection, SampleRow
@@ -83,8 +82,7 @@ def view_of(status: NodeStatus) -> StatusView:
     run = report["run"]
     section = section_of(report)
     services = report["services"]
-    has_ended = report["life"]["state"] == LifecycleState.LEFT
-    pipeline = {} if run.get("applying") or has_ended else services.get("pipeline", {})
+    pipeline = {} if run.get("applying") or has_exited(report) else services.get("pipeline", {})
     members = members_of(report)
     stages = tuple(stages_of(pipeline, members))
     activity = activity_of(report, members, stages)

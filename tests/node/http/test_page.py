@@ -285,6 +285,20 @@ def test_every_notice_is_shown_as_text(opened: Any) -> None:
         assert [text for text in NOTICES if text not in page.inner_text("#warnings")] == []
 
 
+def test_a_command_in_a_notice_is_code_and_names_the_state_directory(
+    opened: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sys.argv", ["murmura", "run", "--state-dir", "here"])
+    status = troubled_status()
+    status["services"]["relay"]["problem"] = "see `murmura doctor`"
+    status["services"]["presence"]["reports"][0]["problem"] = "use `murmura stop`"
+    with served(status) as port:
+        page = opened(f"http://127.0.0.1:{port}/")
+        page.wait_for_selector("#warnings li")
+        commands = page.locator("#warnings code").all_inner_texts()
+        assert commands == ["murmura doctor --state-dir here", "murmura stop"]
+
+
 def test_a_paused_node_says_why_and_until_when(opened: Any) -> None:
     with served(paused_status(reason="outside of its hours", seconds_left=7200)) as port:
         page = opened(f"http://127.0.0.1:{port}/")

@@ -135,6 +135,18 @@ def test_a_saved_model_is_named_before_it_has_a_score(display):
     )
 
 
+@pytest.mark.parametrize(("problems", "tone"), [([], "idle"), (["no room for the model"], "bad")])
+def test_the_last_status_claims_nothing_about_the_present(problems, tone):
+    status = serving_status(**STAGES, peers=2, samples_per_second=3.0, role="joins")
+    status |= {"healthy": not problems, "unhealthy_reasons": problems}
+    status["life"]["state"] = "left"
+    view = view_of(status)
+    assert (view.activity.word, view.activity.tone, view.actions) == ("stopped", tone, ())
+    assert [tile.label for tile in view.tiles if tile.text] == ["step", "training loss"]
+    assert view.stages == ()
+    assert {row.role for row in view.roster.rows} == {""}
+
+
 def test_a_member_that_the_mode_counts_but_no_longer_lists_is_gone():
     status = serving_status(peers=2, members=[])
     status["services"]["presence"] = {"absent": [{"peer_id": SLOW_PEER}]}
