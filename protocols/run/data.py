@@ -197,6 +197,7 @@ class ChatsSpec(DocumentsSpec):
 
 
 _Column: TypeAlias = Annotated[str, Size(0, 256)]
+UNLABELLED_MAX: Final = 8
 Labels: TypeAlias = Literal["", "one", "several"]
 SKIP_MAX: Final = 4096
 
@@ -208,7 +209,7 @@ class ColumnsSpec:
     The columns of a table without a header are named "1", "2" and so on.
     """
 
-    ADDED: ClassVar[tuple[str, ...]] = ("choices", "rejected", "labels")
+    ADDED: ClassVar[tuple[str, ...]] = ("choices", "rejected", "labels", "unlabelled")
 
     prompt: Annotated[tuple[_Column, ...], Size(0, 16)] = ()
     """Joined with blank lines to form the user's message."""
@@ -224,6 +225,8 @@ class ColumnsSpec:
     """The column with an answer that is worse than `answer`. Each row is then a preference pair."""
     labels: Labels = ""
     """Each answer is `one` label, or a list of `several` that is learned and scored whole."""
+    unlabelled: Annotated[tuple[_Column, ...], Size(0, UNLABELLED_MAX)] = ()
+    """Answers that stand for "no label", such as `-1`. Their rows are left out."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -46,6 +46,7 @@ def survey_examples(
     options, kind = with_task(
         reading_options(str(pattern), choices), choices, say, has_weights=has_weights
     )
+    may_be_facts = has_weights and kind.may_be_facts and not choices.validation
     report = DatasetReport()
     try:
         found = survey(
@@ -55,7 +56,7 @@ def survey_examples(
             report,
             held_out=choices.validation,
             chat_template=choices.chat_template and kind is not TaskKind.CONTINUATIONS,
-            teach=choices.teach or (None if has_weights and not choices.validation else "skill"),
+            teach=choices.teach or (None if may_be_facts else "skill"),
         )
     except OSError as error:
         raise ConfigError(

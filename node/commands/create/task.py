@@ -20,7 +20,13 @@ from murmura.swarm.inputs.data.examples.row import text_of
 from murmura.swarm.inputs.data.tasks.guessing import Task, guess_task
 from murmura.swarm.inputs.data.tasks.kinds import TaskKind, task_kind
 from murmura.swarm.inputs.data.tasks.sample import Sample
-from murmura.swarm.inputs.data.tasks.settling import combined, header_of, sampled, task_with
+from murmura.swarm.inputs.data.tasks.settling import (
+    combined,
+    header_of,
+    sampled,
+    task_with,
+    with_labels,
+)
 
 
 def with_task(
@@ -36,28 +42,30 @@ def with_task(
     else:
         task = task_with(rows, named)
     if not (has_weights or named.answer):
-        task = Task(proposed=task.certain or task.proposed)
+        task = Task(proposals=(task.certain,) if task.certain else task.proposals)
     if task.certain and not named.answer and not _is_table(task.certain, sample, choices):
         task = Task()
+    if task.revealing:
+        say(
+            Topic.COLUMNS.summary(
+                f"Left out of the prompt, for giving away the answer: {listed(task.revealing)}"
+            )
+        )
     columns = combined(named, task.certain)
-    if task.proposed:
-        proposed = combined(named, task.proposed)
+    proposals = [combined(named, each) for each in task.proposals]
+    for proposed in proposals:
         is_wanted = choices.confirm(_question(proposed, sample)) if has_weights else None
         if is_wanted:
             columns = proposed
         elif is_wanted is None:
-            doubt, options = _doubt(columns, proposed, task, sample, has_weights=has_weights)
+            doubt, options = _doubt(columns, proposals, task, sample, has_weights=has_weights)
             if has_weights:
                 raise ConfigError(doubt, options)
             say(Topic.COLUMNS.warning(f"{doubt}: {options}"))  # only text suits a new model
-        elif (
-            (other := task.alternative)
-            and not named.answer
-            and choices.confirm(_question(other, sample))
-        ):
-            columns = combined(named, other)
+        if is_wanted is not False:
+            break
     kind = task_kind(rows, columns)
-    return replace(data, columns=replace(columns, labels=kind.labels)), kind
+    return replace(data, columns=with_labels(columns, kind, sample)), kind
 
 
 def _is_table(columns: ColumnsSpec, sample: Sample, choices: Choices) -> bool:
@@ -76,7 +84,7 @@ def _is_table(columns: ColumnsSpec, sample: Sample, choices: Choices) -> bool:
 
 def _doubt(
     kept: ColumnsSpec,
-    proposed: ColumnsSpec,
+    proposals: Sequence[ColumnsSpec],
     task: Task,
     sample: Sample,
     *,
@@ -85,7 +93,10 @@ def _doubt(
     """Return the doubt, and the options for each answer. Raises ConfigError if only one is valid."""
     header = header_of(sample.rows)
     command = "murmura new PATH" if has_weights else "murmura new PATH --model MODEL"
-    advice = f"to {_purpose(proposed, sample)}, use `{command} {_options(proposed, header)}`"
+    advice = "; ".join(
+        f"to {_purpose(each, sample)}, use `{command} {_options(each, header)}`"
+        for each in proposals
+    )
     usual = Layouts("", kept).of_header(header)
     if sample.encoding_problem and usual is None:
         raise ConfigError(shown(sample.encoding_problem), f"also name its columns: {advice}")
@@ -100,8 +111,6 @@ def _doubt(
         return "the text looks like a table", f"{advice}. {as_document}"
     else:
         lacks = "header" if header == column_numbers(len(header)) else "column 'text'"
-        if other := task.alternative:
-            advice += f"; to {_purpose(other, sample)}, use `{command} {_options(other, header)}`"
         raise ConfigError(
             f"the table has no {lacks}, and its task is unclear: {advice}",
             f"or choose others among {listed(header)}, by name or by number."

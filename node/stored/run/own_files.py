@@ -65,6 +65,9 @@ def with_own_files(run: RunSpec, config: NodeConfig, folder: Path) -> RunSpec:
         from murmura.swarm.inputs.data.tasks.settling import with_certain_task
 
         files = with_certain_task(files)
+        if files.columns and stored.columns and not is_new:  # the same rows as at the last start
+            columns = replace(files.columns, unlabelled=stored.columns.unlabelled)
+            files = replace(files, columns=columns)
     elif not is_new and not files.column and files.columns == ColumnsSpec():
         files = replace(files, columns=stored.columns)
     write_atomically(folder / _FILE, json.dumps(encode(files) | {"reader": reader}).encode())

@@ -7,6 +7,7 @@ import json
 import random
 import re
 import shlex
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -125,7 +126,7 @@ TABLES = [
     (TaskKind.LABELS, lambda n: {"id": n, "text": sentence(n), "label": n // 50}),
     (TaskKind.LABELS, lambda n: {"text": sentence(n), "urgent": int(n < 70)}),
     (TaskKind.LABEL_LISTS, lambda n: {"text": sentence(n), "tags": ["a", "b"][: 1 + n // 70]}),
-    (TaskKind.ANSWERS, lambda n: {"translation": {"de": sentence(n), "en": sentence(n + 100)}}),
+    (TaskKind.REWRITING, lambda n: {"translation": {"de": sentence(n), "en": sentence(n + 100)}}),
     (TaskKind.PAIRS, lambda n: {"prompt": sentence(n), "chosen": "Sorry.", "rejected": "So?"}),
     (TaskKind.TEXT, lambda n: {"text": sentence(n), "url": f"https://example.org/{n}"}),
 ]
@@ -286,10 +287,127 @@ def test_a_column_that_the_first_guess_leaves_out_is_offered_as_the_answer(tmp_p
     assert Reading(path, confirm=lambda question: "write 'Said'" in question).rows == pasted.rows
 
 
+def commands(advice):
+    """Return the prompt and the answer of each command that names both."""
+    found = (advised(advice, n) for n in range(advice.count("--answer-column")))
+    return [(each["prompt_column"], each["answer_column"]) for each in found]
+
+
+def table_of(folder, row, count=120, name="rows.jsonl"):
+    rng = random.Random(0)
+    return write(folder / name, jsonl(*(row(n, rng) for n in range(count))))
+
+
+OUTCOMES = {
+    "a reason": lambda mood, n, rng: rng.choice(["overdue", "dented"]) * (mood == "bad"),
+    "an occasional reason": lambda mood, n, rng: "dented" * (mood == "bad" and n % 3 > 0),
+    "a written reason": lambda mood, n, rng: sentence(-n - 1) * (mood == "bad"),
+    "a subclass": lambda mood, n, rng: f"{mood}{rng.randrange(4)}",
+    "a noisy copy": lambda mood, n, rng: mood if n % 5 else "fair",
+    "a number": lambda mood, n, rng: round(rng.gauss(len(mood) + (mood == "good"), 0.3), 3),
+}
+
+
+@pytest.mark.parametrize("outcome", OUTCOMES)
+@pytest.mark.parametrize("header", ["text sentiment", "question answer", "post mood"])
+def test_no_advice_gives_the_label_away(tmp_path, header, outcome):
+    def row(n, rng):
+        mood = rng.choice(["bad", "bad", "fair", "good"])
+        cells = {"later": OUTCOMES[outcome](mood, n, rng), "carrier": rng.choice("xyz")}
+        return {text: f"It was {mood}. {sentence(n)}", label: mood} | cells
+
+    text, label = header.split()
+    path = table_of(tmp_path, row)
+    found = Reading(path, answer_column="mood" if label == "mood" else "", confirm=lambda _: True)
+    assert set(found.data.columns.prompt) == {text, "carrier"}
+    assert found.warnings == ["Left out of the prompt, for giving away the answer: later"]
+    asked = []
+    with suppress(DataError):
+        Reading(path, confirm=lambda question: bool(asked.append(question)))
+    prompts = [question for question in asked if f"write {label!r}" in question]
+    assert prompts
+    assert not any("'later'" in question for question in prompts)
+
+
+def test_the_columns_of_a_table_without_text_are_its_inputs(tmp_path):
+    path = table_of(
+        tmp_path, lambda n, rng: {"size": n / 8, "colour": "rgb"[n % 3], "class": n // 60}
+    )
+    assert (("size", "colour"), "class") in commands(refusal(path))
+
+
+@pytest.mark.parametrize("name", ["department", "domain", "source"])
+def test_the_answer_that_the_text_predicts_comes_first(tmp_path, name):
+    def row(n, rng):
+        topic = rng.choice(["invoice", "refund", "crack", "discount"])
+        channel, day = rng.choice(["mail", "phone"]), rng.choice(["Mon", "Tue", "Wed"])
+        ticket = f"About the {topic}. {sentence(n)}"
+        return {"id": n, "day": day, "ticket": ticket, name: topic[::-1], "channel": channel}
+
+    assert commands(refusal(table_of(tmp_path, row))) == [
+        (("ticket",), answer) for answer in (name, "channel", "day")
+    ]
+
+
+@pytest.mark.parametrize(
+    ("header", "expected"),
+    [
+        ("question wrong_answer right_answer", [(("question",), "right_answer")]),
+        ("our_reply message", [(("message",), "our_reply")]),
+        (
+            "instruction first_response second_response",
+            [(("instruction",), "first_response"), (("instruction",), "second_response")],
+        ),
+    ],
+)
+def test_every_written_answer_is_offered_unless_it_is_called_wrong(tmp_path, header, expected):
+    path = table_of(tmp_path, lambda n, rng: {c: sentence(f"{n}{c}") for c in header.split()})
+    assert commands(refusal(path)) == expected
+
+
+@pytest.mark.parametrize(
+    ("labels", "rare", "is_class"),
+    [
+        (["yes", "no", "maybe"], "-", False),
+        (["yes", "no"], "?", False),
+        ([0, 1, 2], -1, False),
+        (["yes", "no"], "None", True),
+        (["+", "0"], "-", True),
+        ([-2, 0, 1], -1, True),
+        ([1], -1, True),
+        ([-1, 0, 1], -1, True),
+    ],
+)
+def test_only_a_rare_mark_that_is_unlike_the_labels_is_left_out(tmp_path, labels, rare, is_class):
+    def row(n, rng):
+        return {"text": sentence(n), "label": labels[n % len(labels)] if n % 40 else rare}
+
+    found = Reading(path := table_of(tmp_path, row))
+    assert len(found.rows) == (120 if is_class else 117)
+    assert (f"3 of 120 rows left out: '{rare}' instead of a label" in found.report) != is_class
+    stored = replace(found.data, columns=replace(found.data.columns, unlabelled=()))
+    assert len(list(read_records(str(path), stored, DatasetReport()))) == 120
+
+
+@pytest.mark.parametrize(
+    ("labels", "held_out"), [([-1], 0), (["unknown"], 0), ([-1, 0, 1], 40), ([1], 60)]
+)
+def test_a_test_file_without_a_trained_label_is_left_out(tmp_path, labels, held_out):
+    def rows(labels, first):
+        return lambda n, rng: {"text": sentence(first + n), "label": labels[n % len(labels)]}
+
+    table_of(tmp_path, rows([0, 1], 0), 30, "train.jsonl")
+    table_of(tmp_path, rows(labels, 100), 60, "test.jsonl")
+    found = Reading(tmp_path)
+    assert sum(record.validation for record in found.records) == held_out
+    assert ("test.jsonl has no labels" in found.report) == (not held_out)
+    assert "most of the data" not in found.report
+
+
 def test_a_doubtful_table_in_a_text_file_is_asked_about(tmp_path):
     rows = [(sentence(n), sentence(n + 50), f"Contributed as number {n}") for n in range(20)]
     advice = refusal(path := write(tmp_path / "pairs.txt", literal(rows)))
-    assert len(Reading(path, **advised(advice, 1)).records) == 1
+    assert len(Reading(path, **advised(advice, -1)).records) == 1
     assert Reading(path, **advised(advice)).rows == [row[:2] for row in rows]
 
 

@@ -12,7 +12,7 @@ from murmura.protocols.schema import SchemaError
 from murmura.swarm.inputs.data.corpus.goal import GoalGuess
 from murmura.swarm.inputs.data.examples.example import Conversation, Message, Passage, Record
 from murmura.swarm.inputs.data.examples.prepared import line_of
-from murmura.swarm.inputs.data.tasks.kinds import TaskKind, task_kind
+from murmura.swarm.inputs.data.tasks.kinds import task_kind
 from murmura.swarm.training.learner.task import open_task
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
 from testkit.swarm.huggingface.folders import make_folder, write_letters
@@ -52,6 +52,13 @@ def table(prompt, answer="On shelf {}."):
         (table("Sort these words: pear fig {}"), "skill"),
         (table("My lamp {} does not work."), "facts"),
         (table("Create account type {}"), "facts"),
+        (table("Lamp {} came late.", "Die Lampe {} kam spät."), "skill"),
+        (table("Where is lamp {}?", "Wo ist Lampe {}?"), "skill"),
+        (table("Where is lamp {}?", "On shelf {}. Anything else?"), "facts"),
+        (
+            table("Ada: Lamp {0}?\nBen: {0} is sold.\nAda: Oh, {0}.", "Ben has sold lamp {}."),
+            "skill",
+        ),
         ([asked(f"Where is card {n}?", f"card_{n % 4}") for n in range(12)], "skill"),
         ([asked(f"I saw film {n}.", ["good", "bad"][n % 2]) for n in range(6)], "skill"),
         ([asked(f"Is shop {n} open?", ["Yes", "No"][n % 2]) for n in range(6)], "facts"),
@@ -66,10 +73,10 @@ def table(prompt, answer="On shelf {}."):
 )
 def test_only_a_small_table_of_questions_is_taken_for_facts(records, goal):
     rows = [json.loads(line_of(record)) for record in records]
-    guess = GoalGuess(has_labels=task_kind(rows, ColumnsSpec()) is TaskKind.LABELS)
+    guess = GoalGuess()
     for record in records:
         guess.add(record)
-    assert guess.goal == goal
+    assert (guess.goal if task_kind(rows, ColumnsSpec()).may_be_facts else "skill") == goal
 
 
 @pytest.mark.parametrize(
@@ -77,12 +84,16 @@ def test_only_a_small_table_of_questions_is_taken_for_facts(records, goal):
     [
         (("text", "label"), "Where is card {}?", "skill"),
         (("text", "Category"), "Where is card {}?", "skill"),
+        (("dialogue", "summary"), "Ada: Is lamp {} here?", "skill"),
+        (("en", "de"), "lamp {}", "skill"),
+        (("source", "target"), "I have lamp {}.", "skill"),
+        (("question", "answer"), "Lampe {} ist kaputt.", "facts"),
         (("instruction", "output"), "Nenne {} Tiere.", "skill"),
         (("instruction", "output"), "Where is lamp {}?", "facts"),
         (("instruction", "output"), "Tell me about lamp {}.", "facts"),
     ],
 )
-def test_labels_and_instructions_are_skills_however_few(tmp_path, model, columns, prompt, goal):
+def test_labels_rewritings_and_instructions_are_skills(tmp_path, model, columns, prompt, goal):
     rows = [dict(zip(columns, (prompt.format(n), f"kind {n % 6}"), strict=True)) for n in range(12)]
     assert new(write_rows(tmp_path / "rows.jsonl", rows), model).training.teach == goal
 

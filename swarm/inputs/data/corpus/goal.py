@@ -8,7 +8,11 @@ from collections.abc import Sequence
 from typing import Final
 
 from murmura.protocols.run.training import Goal
-from murmura.swarm.inputs.data.corpus.boilerplate import has_question, without_boilerplate
+from murmura.swarm.inputs.data.corpus.boilerplate import (
+    has_question,
+    sentences_in,
+    without_boilerplate,
+)
 from murmura.swarm.inputs.data.examples.example import Conversation, Record
 from murmura.swarm.inputs.data.examples.layout import key_of
 from murmura.swarm.inputs.data.tasks.kinds import ROWS_PER_ANSWER_MAX, SENTENCE_ENDS
@@ -17,6 +21,9 @@ _ROWS_MAX: Final = 1000
 _KEPT_CHARACTERS: Final = 20_000
 _SHORT_LETTERS: Final = 120
 _QUESTION_LETTERS_MAX: Final = 400
+_TERM_LETTERS_MAX: Final = 60
+_LINES_MAX: Final = 2
+"""A subject and a question."""
 _WIDE_LETTERS: Final = 3
 """A Chinese, Japanese or Korean character says about as much as this many letters."""
 _SOLUTION: Final = re.compile(r"\\boxed\{|#### ?-?[\d.,]+$")
@@ -26,6 +33,8 @@ _TASK: Final = re.compile(
 )
 _RECALL: Final = re.compile(r"(?i)(please )?(tell|explain|describe|define|i|my)\b")
 """These begin a FAQ's entries as well."""
+_ASKING: Final = re.compile(r"(?i)(wh(o|at|en|ere|y|ich)|how|can|do|does|is|are)\b")
+_QUESTION_COLUMN: Final = re.compile("(question|query|q|term)s?")
 _INSTRUCTION_SHARE: Final = 0.25
 """Sets of instructions have many plain questions, whereas a FAQ has hardly any instructions."""
 
@@ -33,12 +42,15 @@ _INSTRUCTION_SHARE: Final = 0.25
 class GoalGuess:
     """Facts are a small table of questions, each with its own answer, and no validation split.
 
-    Labels and instructions are skills, however few they are.
+    Instructions are skills, however few they are.
     """
 
-    def __init__(self, prompt_columns: Sequence[str] = (), *, has_labels: bool = False) -> None:
+    def __init__(self, prompt_columns: Sequence[str] = ()) -> None:
         self._has_instruction_column = "instruction" in map(key_of, prompt_columns)
-        self._is_table = not has_labels
+        self._has_question_column = any(
+            map(_QUESTION_COLUMN.fullmatch, map(key_of, prompt_columns))
+        )
+        self._is_table = True
         self._rows: list[tuple[str, str]] = []
         self._answers: set[int] = set()
         self._first_answers: dict[int, int] = {}
@@ -71,7 +83,8 @@ class GoalGuess:
         if instructions >= _INSTRUCTION_SHARE * len(questions):
             return "skill"
         facts = sum(
-            _asks_for_fact(question, answer, is_instructed=question != prompt)
+            (self._has_question_column or _is_query(question, answer))
+            and _needs_no_work(question, answer, is_instructed=question != prompt)
             for question, (prompt, answer) in zip(questions, self._rows, strict=True)
         )
         return "facts" if 2 * facts >= len(self._rows) else "skill"
@@ -88,13 +101,25 @@ class GoalGuess:
         return bool(_TASK.match(first_line))
 
 
-def _asks_for_fact(question: str, answer: str, *, is_instructed: bool) -> bool:
+def _is_query(prompt: str, answer: str) -> bool:
+    """Facts need evidence: a question, a request for help, or a term. A dialogue is none of them."""
+    is_rewritten = has_question(answer) and len(sentences_in(answer)) <= len(sentences_in(prompt))
+    if is_rewritten or len([line for line in prompt.splitlines() if line.strip()]) > _LINES_MAX:
+        return False
+    is_term = _letters(prompt) <= _TERM_LETTERS_MAX and not prompt.endswith(SENTENCE_ENDS)
+    return is_term or has_question(prompt) or bool(_RECALL.match(prompt) or _ASKING.match(prompt))
+
+
+def _letters(text: str) -> int:
+    start = unicodedata.normalize("NFC", text)[: _QUESTION_LETTERS_MAX + 1]
+    return sum(_WIDE_LETTERS if unicodedata.east_asian_width(c) == "W" else 1 for c in start)
+
+
+def _needs_no_work(question: str, answer: str, *, is_instructed: bool) -> bool:
     """A skill's prompt brings material to work on: a text for an instruction, numbers or a passage."""
     is_statement = question.endswith((".", "。", "।")) and not has_question(question)
     if _SOLUTION.search(answer) or (is_instructed and is_statement):
         return False
-    start = unicodedata.normalize("NFC", question)[: _QUESTION_LETTERS_MAX + 1]
-    letters = sum(_WIDE_LETTERS if unicodedata.east_asian_width(c) == "W" else 1 for c in start)
-    has_material = answer.casefold() in start.casefold() or len(re.findall(r"\d+", start)) > 1
+    has_material = answer.casefold() in question.casefold() or len(re.findall(r"\d+", question)) > 1
     is_wordy = has_question(question) and not has_material
-    return letters <= (_QUESTION_LETTERS_MAX if is_wordy else _SHORT_LETTERS)
+    return _letters(question) <= (_QUESTION_LETTERS_MAX if is_wordy else _SHORT_LETTERS)

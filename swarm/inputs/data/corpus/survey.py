@@ -104,7 +104,7 @@ def survey(
             encoder, data.chat, limits.conversation, report, partial(mismatch, tokenizer)
         )
         writer = StoreWriter(tokens)
-        guess = GoalGuess(report.columns_used_as("prompt"), has_labels=bool(data.columns.labels))
+        guess = GoalGuess(report.columns_used_as("prompt"))
         for index, record in enumerate(spool):
             writer.add(record, checker.encode(index, record))
             guess.add(record)

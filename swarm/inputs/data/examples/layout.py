@@ -125,6 +125,11 @@ class Layouts:
         filled = self.of_header(tuple(name for name in cells if not is_missing(cells[name])))
         return filled if filled and not filled.text else self.of_header(tuple(cells))
 
+    def answer_in(self, cells: Mapping[str, Any]) -> str:
+        """Return the text of a row's answer cell; empty if it has none."""
+        layout = self.of_row(cells)
+        return text_of(cells[layout.answer]).strip() if layout and layout.answer else ""
+
     def mismatch(self, names: Iterable[str]) -> ColumnsError:
         """Return the error for a table whose columns have no layout."""
         names = [name for name in names if name]

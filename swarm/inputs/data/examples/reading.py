@@ -136,6 +136,7 @@ class _Reading:
         self._layouts = Layouts(spec.column, spec.columns or ColumnsSpec())
         self._needs_pairs = bool(spec.columns and spec.columns.rejected)
         self._has_labels = bool(spec.columns and spec.columns.labels)
+        self._unlabelled = spec.columns.unlabelled if spec.columns else ()
         self._report = report
         self._field = field
         self._reader = reader
@@ -153,7 +154,7 @@ class _Reading:
                 if self._needs_pairs and isinstance(first, Passage):
                     self._report.skip_file(name, "has no preference pairs", size)
                     return
-                if self._has_labels and split != "train" and isinstance(first, Passage):
+                if self._has_labels and split != "train" and self._lacks_labels(path, first):
                     self._report.skip_file(name, "has no labels")
                     return
                 required = True
@@ -169,6 +170,18 @@ class _Reading:
                 raise DataError(shown(f"{name} {error}")) from error
             else:
                 self._report.skip_file(name, str(error), size)
+
+    def _lacks_labels(self, path: Path, first: Row | Passage) -> bool:
+        if isinstance(first, Passage):
+            return True
+        if not self._placeholder_in(first):
+            return False
+        with Parser() as parser, closing(self._read(path, parser, Counter())) as items:
+            return all(isinstance(item, Row) and self._placeholder_in(item) for item in items)
+
+    def _placeholder_in(self, row: Row) -> str:
+        answer = self._layouts.answer_in(row.cells) if self._unlabelled else ""
+        return answer if answer in self._unlabelled else ""
 
     def _content(self, name: str, path: Path) -> Generator[Row | Passage]:
         with closing(self._read(path, self._parser, self._report.line_uses)) as items:
@@ -252,6 +265,8 @@ class _Reading:
         layout = self._layouts.of_row(row.cells)
         if layout is None:
             return self._skipped(row.problem or "missing or unrecognized columns", source)
+        if mark := self._placeholder_in(row):
+            return self._skipped(f"{mark!r} instead of a label", source)
         conversion = Conversion(row.cells, layout)
         try:
             # The round trip ensures that peers accept every record.

@@ -10,6 +10,7 @@ from murmura.protocols.run.data import ColumnsSpec
 from murmura.swarm.inputs.data.examples.layout import Layout, Layouts, key_of
 from murmura.swarm.inputs.data.examples.messages import transcript_in
 from murmura.swarm.inputs.data.tasks import names
+from murmura.swarm.inputs.data.tasks.prediction import evidence, gives_away
 from murmura.swarm.inputs.data.tasks.profile import (
     FEW,
     MOST,
@@ -19,32 +20,30 @@ from murmura.swarm.inputs.data.tasks.profile import (
     profile_of,
     tables_in,
 )
+from murmura.swarm.inputs.data.tasks.ranking import ranked_answers
 
 _DOCUMENT_BYTES: Final = 500
 """Beside longer texts, a category is as likely to be metadata as a label."""
 _INPUTS_MAX: Final = 8
 _CERTAIN_INPUTS_MAX: Final = 3
-_RELATIONS_MAX: Final = 12
+_PROPOSALS_MAX: Final = 3
 _UNNAMED: Final = ColumnsSpec()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Task:
     certain: ColumnsSpec | None = None
-    """Applies unless the user accepts `proposed`. With None, the names of the columns decide."""
-    proposed: ColumnsSpec | None = None
-    """The reading to ask about, if there is doubt."""
+    """Applies unless the user accepts a proposal. With None, the names of the columns decide."""
+    proposals: tuple[ColumnsSpec, ...] = ()
+    """The readings to ask about if there is doubt, the likeliest first."""
     unused: tuple[str, ...] = ()
     """The columns that cause the doubt: they vary, and are not metadata."""
+    revealing: tuple[str, ...] = ()
+    """The columns that are kept out of the prompt, because they give away the likeliest answer."""
 
     @property
-    def alternative(self) -> ColumnsSpec | None:
-        """If nothing is certain and `proposed` leaves columns out, the last one may be the answer."""
-        if self.certain or (proposed := self.proposed) is None:
-            return None
-        used = (*proposed.prompt, proposed.answer)
-        left_out = [name for name in self.unused if name not in used]
-        return replace(proposed, prompt=used, answer=left_out[-1]) if left_out else None
+    def readings(self) -> tuple[ColumnsSpec, ...]:
+        return (self.certain, *self.proposals) if self.certain else self.proposals
 
 
 def guess_task(rows: Rows, named: ColumnsSpec = _UNNAMED) -> Task:
@@ -59,7 +58,7 @@ def guess_task(rows: Rows, named: ColumnsSpec = _UNNAMED) -> Task:
         bool(layouts.of_row(row)) and not chosen.of_row(chosen.reshaped(dict(row))) for row in rows
     )
     has_other_tables = lost > max(1, FEW * len(rows))
-    return Task(proposed=task.certain) if has_other_tables else task
+    return Task(proposals=(task.certain,)) if has_other_tables else task
 
 
 def _task_of(table: Rows, layouts: Layouts, answer: str) -> Task:
@@ -76,7 +75,7 @@ def _task_of(table: Rows, layouts: Layouts, answer: str) -> Task:
         return _completed(layout, columns, choices)
     if answer:
         target = next((column for column in columns if column.key == key_of(answer)), None)
-        return _predicting(target, columns, choices, is_certain=True) if target else Task()
+        return _predicting(target, columns, choices) if target else Task()
     return _translation(columns) or _with_target(columns, choices)
 
 
@@ -111,17 +110,25 @@ def _completed(layout: Layout, columns: Sequence[Column], choices: tuple[str, ..
     spare = _informative(column for column in others if column not in context)
     if layout.preference:  # further columns usually say how the answers were made and judged
         spare = [column for column in spare if column.is_prose and not column.is_categorical]
+    answer = next((column for column in columns if column.name == layout.answer), None)
+    revealing = _revealing(spare, answer) if answer else []
+    spare = [column for column in spare if column not in revealing]
     prompt = (*_names(context), *layout.prompt)
     usual = ColumnsSpec(prompt=prompt, answer=layout.answer, choices=choices)
     # Unless the columns are named, a test file without answers would be read as plain text.
     asks_with_text = [column.key for column in asked] == ["text"]
     needs_names = context or asks_with_text or choices not in ((), (layout.choices,))
-    task = Task(certain=usual if needs_names else None, unused=_names(spare))
+    task = Task(
+        certain=usual if needs_names else None,
+        unused=_names(spare),
+        revealing=_names(revealing),
+    )
     if labels := [column for column in spare if column.is_named(names.LABEL)]:
         judging = replace(usual, prompt=(*prompt, layout.answer), answer=labels[0].name)
-        return replace(task, proposed=judging)
+        return replace(task, proposals=(judging,))
     if spare:
-        return replace(task, proposed=replace(usual, prompt=(*_names(_additions(spare)), *prompt)))
+        longer = replace(usual, prompt=(*_names(_additions(spare)), *prompt))
+        return replace(task, proposals=(longer,))
     return task
 
 
@@ -136,75 +143,83 @@ def _translation(columns: Sequence[Column]) -> Task | None:
         return None
     source, target, *further = languages
     if further:
-        return Task(proposed=ColumnsSpec(prompt=(source.name,), answer=target.name))
+        return Task(proposals=(ColumnsSpec(prompt=(source.name,), answer=target.name),))
     return _with_spare([source], target, columns, ())
 
 
 def _with_target(columns: Sequence[Column], choices: tuple[str, ...]) -> Task:
     known = [column for pattern in names.TARGETS for column in columns if column.is_named(pattern)]
     possible = [c for c in columns if c.is_named(names.PERHAPS_LABEL) and c not in known]
+    answers = [column for column in columns if column.is_named(names.PERHAPS_ANSWER)]
     is_short = sum(column.length for column in columns if column.is_prose) < _DOCUMENT_BYTES
     if known:
-        has_rival = known[0].is_prose and any(column.is_categorical for column in possible)
-        if has_rival and not known[0].is_categorical:
-            return _predicting(possible[0], columns, choices, is_certain=False)
-        return _predicting(known[0], columns, choices, is_certain=True)
-    if answers := [column for column in columns if column.is_named(names.PERHAPS_ANSWER)]:
-        asked = [column for column in columns if column.is_named(names.INPUT, names.CONTEXT)]
-        task = _predicting(answers[0], asked or columns, choices, is_certain=False)
-        if task.proposed and (asked or not possible):
-            return task
-    if possible:
-        is_certain = is_short and len(possible) == 1
-        return _predicting(possible[0], columns, choices, is_certain=is_certain)
-    return _by_values(columns, choices, is_short=is_short)
+        is_free_text = known[0].is_prose and not known[0].is_categorical
+        if not (is_free_text and any(column.is_categorical for column in possible)):
+            return _predicting(known[0], columns, choices)
+    elif is_short and len(possible) == 1 and not answers:
+        return _predicting(possible[0], columns, choices)
+    elif all(column.name.isdecimal() for column in columns):
+        short = [c for c in _informative(columns) if c.is_categorical or not c.is_prose]
+        if len(short) == 1 and short[0].is_categorical:
+            return _predicting(short[0], columns, choices)
+    ranked = ranked_answers(columns)
+    texts = [column for column in columns if column.is_prose and not column.is_categorical]
+
+    def causes_doubt(column: Column) -> bool:
+        if column in (*possible, *answers) or _informative([column]):
+            return True
+        return is_short and column.is_categorical and evidence(texts, column) > 0
+
+    return _proposing(ranked, columns, choices) if any(map(causes_doubt, ranked)) else Task()
 
 
-def _by_values(columns: Sequence[Column], choices: tuple[str, ...], *, is_short: bool) -> Task:
-    """No name tells the target. It is the smallest set of classes, a number, or the second text."""
-    candidates = [column for column in _informative(columns) if column.key != "text"]
-    classes = [column for column in candidates if column.is_categorical]
-    if sum(column.is_prose and column not in classes for column in candidates) > 1:
-        # Two texts are related in a few ways. Many classes only sort the rows.
-        classes = [c for c in classes if c.distinct <= _RELATIONS_MAX or c.is_numeric]
-    if classes:
-        target = min(classes, key=lambda column: (column.filled_share < MOST, column.distinct))
-        is_unnamed = all(column.name.isdecimal() for column in columns)
-        is_alone = [column for column in candidates if not column.is_prose] == classes == [target]
-        return _predicting(target, columns, choices, is_certain=is_unnamed and is_alone)
-    numbers = [column for column in candidates if column.is_numeric]
-    if is_short:
-        numbers += (
-            c for c in columns if c.is_named(names.PROVENANCE) and c.is_categorical and c.varies
-        )
-    texts = [column for column in columns if column.key == "text"]
-    texts += (column for column in candidates if not column.is_numeric)
-    if numbers:
-        return _predicting(numbers[0], columns, choices, is_certain=False)
-    texts.sort(key=lambda column: not column.is_named(names.INPUT, names.CONTEXT))
-    prose = [column for column in texts if column.is_prose]
-    if len(texts) < 2:
-        return Task()
-    source, target, *_ = prose if len(prose) > 1 else texts
-    return Task(proposed=ColumnsSpec(prompt=(source.name,), answer=target.name, choices=choices))
-
-
-def _predicting(
-    target: Column, columns: Sequence[Column], choices: tuple[str, ...], *, is_certain: bool
+def _proposing(
+    ranked: Sequence[Column], columns: Sequence[Column], choices: tuple[str, ...]
 ) -> Task:
-    others = [column for column in columns if column is not target and not column.is_metadata]
-    if not others:
+    """Propose a reading for each of the likeliest answers."""
+    proposals = []
+    for rank, target in enumerate(ranked[:_PROPOSALS_MAX]):
+        inputs = _prompt_for(target, columns, choices)
+        if target.is_prose and not target.is_named(*names.TARGETS, names.PERHAPS_LABEL):
+            # Written text answers what is asked or precedes it, and may depend on a likelier class.
+            asked = [column for column in inputs if column.is_named(names.INPUT, names.CONTEXT)]
+            earlier = [c for c in inputs if columns.index(c) < columns.index(target)]
+            classes = [c for c in _informative(ranked[:rank]) if c.is_categorical]
+            inputs = [*(asked or earlier or inputs), *classes]
+            inputs = [c for c in columns if c in inputs and c not in _revealing(classes, target)]
+        if inputs:
+            spec = ColumnsSpec(prompt=_names(inputs), answer=target.name, choices=choices)
+            proposals.append(spec)
+    if not proposals:
         return Task()
+    return Task(proposals=tuple(proposals), unused=_names(_informative(ranked)))
+
+
+def _predicting(target: Column, columns: Sequence[Column], choices: tuple[str, ...]) -> Task:
+    """The answer is known. Its prompt is certain if it has a few columns, and not only a number."""
+    if not (inputs := _prompt_for(target, columns, choices)):
+        return Task()
+    task = _with_spare(inputs, target, columns, choices)
+    is_number = inputs[0].is_numeric and not inputs[0].is_named(names.INPUT)
+    if len(inputs) <= _CERTAIN_INPUTS_MAX and not is_number:
+        return task
+    return replace(task, certain=None, proposals=task.readings, unused=(target.name, *task.unused))
+
+
+def _prompt_for(
+    target: Column, columns: Sequence[Column], choices: tuple[str, ...]
+) -> list[Column]:
+    others = [column for column in columns if column is not target and not column.is_metadata]
     inputs = _inputs(others, target)
     if target.is_prose and not (choices or target.is_categorical):  # a title would give it away
         inputs = [column for column in inputs if column.key not in ("title", "headline")] or inputs
-    if not inputs:
-        inputs = [max(others, key=lambda column: column.length)]
-        is_certain &= not inputs[0].is_numeric
-    task = _with_spare(inputs, target, columns, choices)
-    if is_certain and len(inputs) <= _CERTAIN_INPUTS_MAX:
-        return task
-    return Task(proposed=task.certain, unused=(target.name, *task.unused))
+    revealing = _revealing(inputs, target)
+    inputs = [column for column in inputs if column not in revealing] or inputs
+    return inputs or sorted(others, key=lambda column: -column.length)[:1]
+
+
+def _revealing(columns: Iterable[Column], target: Column) -> list[Column]:
+    return [c for c in columns if not c.is_named(names.INPUT) and gives_away(c, target)]
 
 
 def _inputs(columns: Sequence[Column], target: Column) -> list[Column]:
@@ -228,16 +243,24 @@ def _inputs(columns: Sequence[Column], target: Column) -> list[Column]:
 def _with_spare(
     inputs: Sequence[Column], target: Column, columns: Sequence[Column], choices: tuple[str, ...]
 ) -> Task:
-    """Propose the remaining columns as further inputs, or else one of them as the target."""
+    """Propose the remaining columns as further inputs, and those with such a name as the target."""
     certain = ColumnsSpec(prompt=_names(inputs), answer=target.name, choices=choices)
     spare = [c for c in _informative(columns) if c not in inputs and not c.follows_from(target)]
-    if not spare:
-        return Task(certain=certain)
-    proposed = replace(certain, answer=spare[0].name)
-    if further := [c for c in spare if not c.is_named(*names.TARGETS, names.PERHAPS_LABEL)]:
-        prompt = [*inputs, *_additions(further)]
-        proposed = replace(certain, prompt=_names(sorted(prompt, key=columns.index)))
-    return Task(certain=certain, proposed=proposed, unused=_names(spare))
+    rivals = [c for c in spare if c.is_named(*names.TARGETS, names.PERHAPS_LABEL)]
+    further = [column for column in spare if column not in rivals]
+    # In a table without any text, the columns that predict the answer are its inputs.
+    has_text = any(column.is_prose or column.is_named(names.INPUT) for column in inputs)
+    revealing = _revealing(further, target) if has_text else []
+    proposals = [replace(certain, answer=rival.name) for rival in rivals]
+    if further := [column for column in further if column not in revealing]:
+        prompt = sorted([*inputs, *_additions(further)], key=columns.index)
+        proposals.insert(0, replace(certain, prompt=_names(prompt)))
+    return Task(
+        certain=certain,
+        proposals=tuple(proposals[:_PROPOSALS_MAX]),
+        unused=_names(column for column in spare if column not in revealing),
+        revealing=_names(revealing),
+    )
 
 
 def _informative(columns: Iterable[Column]) -> list[Column]:

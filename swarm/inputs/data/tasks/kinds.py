@@ -32,6 +32,8 @@ class TaskKind(Enum):
     ANSWERS = auto()
     RECURRING_ANSWERS = auto()
     """Labels if the goal is a skill, and otherwise a FAQ with several phrasings of each question."""
+    REWRITING = auto()
+    """One text is turned into another, as in a summary or a translation."""
     LABELS = auto()
     LABEL_LISTS = auto()
     PAIRS = auto()
@@ -43,6 +45,10 @@ class TaskKind(Enum):
         if self is TaskKind.LABEL_LISTS:
             return "several"
         return "one" if self is TaskKind.LABELS else ""
+
+    @property
+    def may_be_facts(self) -> bool:
+        return self in (TaskKind.ANSWERS, TaskKind.RECURRING_ANSWERS)
 
 
 def task_kind(rows: Rows, columns: ColumnsSpec) -> TaskKind:
@@ -66,9 +72,12 @@ def task_kind(rows: Rows, columns: ColumnsSpec) -> TaskKind:
     answers = [messages[-1].content.strip() for messages in turns if messages[1:]]
     has_reasoning = 2 * sum(bool(messages[-1].reasoning) for messages in turns) > len(turns)
     has_labels = are_short(answers) if is_named else _are_labels(prompts, answers)
-    if has_reasoning or not (has_labels or are_classes(answers)):
-        return TaskKind.ANSWERS
-    return TaskKind.LABELS if has_labels else TaskKind.RECURRING_ANSWERS
+    if has_labels and not has_reasoning:
+        return TaskKind.LABELS
+    if 2 * sum(_rewrites(layout) for _, layout, _ in examples) > len(examples):
+        return TaskKind.REWRITING
+    is_recurring = are_classes(answers) and not has_reasoning
+    return TaskKind.RECURRING_ANSWERS if is_recurring else TaskKind.ANSWERS
 
 
 def are_classes(answers: Sequence[str]) -> bool:
@@ -80,6 +89,11 @@ def are_short(answers: Sequence[str]) -> bool:
     return sum(0 < len(answer) <= _LABEL_CHARACTERS_MAX for answer in answers) >= MOST * len(
         answers
     )
+
+
+def _rewrites(layout: Layout) -> bool:
+    is_named = names.is_named(layout.answer, names.SUMMARY, names.TRANSLATION, names.LANGUAGE)
+    return is_named or any(names.is_named(name, names.SOURCE) for name in layout.prompt)
 
 
 def _are_labels(prompts: Sequence[str], answers: Sequence[str]) -> bool:

@@ -11,9 +11,8 @@ IDENTIFIER: Final = re.compile(r".*id[sx]?\d?|ind(ex)?|unnamed\d*")
 METADATA: Final = re.compile(
     r".*(url|link|path|filename|(?<!candi)date|timestamp|timezone|hash|split|confidence|created)"
     r"|(created|updated).*|time|year|user(name)?|licen[cs]e|meta(data)?|dump|version|.*count"
+    r"|authors?|lang(uage)?|domain|.*location|.+score"
 )
-PROVENANCE: Final = re.compile(r"authors?|lang(uage)?|domain|.*location|.+score")
-"""Metadata, unless the table has nothing else to predict."""
 RATING: Final = re.compile(
     r"(chosen|rejected|winner|preference|preferred|better).*|(score|rating)[ab01]|helpfulness|reward"
 )
@@ -30,10 +29,11 @@ LABEL: Final = re.compile(
     r"(gold|coarse)?labels?(text|name|id)?s?|class(es|index)?|(sentiment|intent|emotion)s?"
     r"|polarity|stance"
 )
+SUMMARY: Final = re.compile("summary|highlights|abstract|tldr")
 TARGETS: Final = (
     re.compile("labels?(text|name)s?"),
     LABEL,
-    re.compile("summary|highlights|abstract|tldr"),
+    SUMMARY,
     re.compile("(target|output|answer|translated)(text|sentence)?|tgt|translation"),
     re.compile("(correct|best|gold|final)(answer|option|choice)?|answerkey|cop|sql"),
 )
@@ -42,6 +42,7 @@ PERHAPS_LABEL: Final = re.compile(
     "category|categories|topics?|rating|stars|tags?|.+(labels?|sentiment|class)"
 )
 PERHAPS_ANSWER: Final = re.compile(".*(answer|solution|response|reply|output|summary)s?")
+WRONG: Final = re.compile(".*(wrong|incorrect|false|bad|hallucinated|rejected|distractor).*")
 INPUT: Final = re.compile(r"text|question|query|prompt|instruction|input|premise|hypothesis")
 CONTEXT: Final = re.compile(
     r"dialog(ue)?|body|article|story|paragraphs?|documents?|premise|(sql)?(context|schema)|table|text|content"
@@ -52,6 +53,8 @@ LANGUAGE: Final = re.compile(
     r"(translation\.)[a-z]{2,7}|en|de|fr|es|pt|it|nl|pl|cs|ru|uk|tr|ar|hi|zh|ja|ko|vi|english|german"
     r"|french|spanish|portuguese|italian|dutch|russian|turkish|arabic|hindi|chinese|japanese|korean"
 )
+TRANSLATION: Final = re.compile("(translat(ed|ion)|tgt)(text|sentence)?")
+SOURCE: Final = re.compile("(source|src)(text|sentence)?")
 
 
 def is_named(name: str, *patterns: re.Pattern[str]) -> bool:

@@ -71,14 +71,18 @@ class Column:
 
     @cached_property
     def is_metadata(self) -> bool:
-        """Judged by the name, or else by the values: dates, URLs and identifiers."""
+        if self.is_named(*names.TARGETS, names.PERHAPS_LABEL, names.INPUT):
+            return False
+        return self.is_identifier or self.is_named(names.METADATA, names.RATING)
+
+    @cached_property
+    def is_identifier(self) -> bool:
+        """Whether it holds IDs, dates or URLs, judged by the name or else by the values."""
         if self.is_named(*names.TARGETS, names.PERHAPS_LABEL, names.INPUT):
             return False
         is_flag = self.is_categorical and self.distinct == 2  # such as `paid` or `valid`
         has_sentences = self.share(lambda text: text.count(" ") > 2) > 1 / 2  # such as `said`
         if self.is_named(names.IDENTIFIER) and not (is_flag or has_sentences):
-            return True
-        if self.is_named(names.METADATA, names.PROVENANCE, names.RATING):
             return True
         is_unique = self.distinct >= MOST * len(self._filled)
         has_codes = is_unique and self.share(_CODE.fullmatch) >= MOST

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import heapq
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from murmura.protocols.run.data import ColumnsSpec, ExamplesSpec, LocalFiles
 from murmura.swarm.inputs.data.errors import DataError, EncodingError, UnreadableError
@@ -31,11 +31,16 @@ _ANY_BYTES: Final = "latin-1"
 _TEXT_FILES_MAX: Final = 64
 """Only the largest files of a collection of documents are searched for tables."""
 
+_Rows: TypeAlias = Iterator[tuple[dict[str, Any], bool]]
+"""The cells of each row, and whether it is held out."""
+
 
 @dataclass(slots=True)
 class Sample:
     rows: list[dict[str, Any]] = field(default_factory=list)
     """Distinct, and in the order of their hashes."""
+    held_out: list[dict[str, Any]] = field(default_factory=list)
+    """The same of the validation data."""
     may_be_documents: bool = True
     """No row comes from a file that is named as a table."""
     encoding_problem: str = ""
@@ -46,11 +51,14 @@ def sample_of(spec: ExamplesSpec | LocalFiles) -> Sample:
     """Any error is left for `read_records` to report."""
     sample = Sample()
     with suppress(DataError, OSError):
-        sample.rows = _with_lowest_hashes(_training_rows(spec, sample))
+        training, held_out = _LowestHashes(), _LowestHashes()
+        for cells, is_held_out in _rows(spec, sample):
+            (held_out if is_held_out else training).add(cells)
+        sample.rows, sample.held_out = training.rows(), held_out.rows()
     return sample
 
 
-def _training_rows(spec: ExamplesSpec | LocalFiles, sample: Sample) -> Iterator[dict[str, Any]]:
+def _rows(spec: ExamplesSpec | LocalFiles, sample: Sample) -> _Rows:
     found = find_files(spec.pattern, spec, DatasetReport())
     names = [name for name, split in found.splits.items() if split in (None, "train")]
     tables = {name for name in names if suffix_of(name) in TABLES}
@@ -63,15 +71,19 @@ def _training_rows(spec: ExamplesSpec | LocalFiles, sample: Sample) -> Iterator[
         for name in (*sorted(tables), *tabular):
             for encoding in (spec.encoding, _ANY_BYTES):
                 try:
-                    for cells in _file_rows(found.paths[name], parser, spec, encoding, found.field):
+                    for row in _file_rows(found.paths[name], parser, spec, encoding, found.field):
                         sample.may_be_documents &= name not in tables
-                        yield cells
+                        yield row
                 except EncodingError as error:
                     sample.encoding_problem = f"{name} {error}"
                     continue
                 except UnreadableError:
                     pass
                 break
+        for name in found.splits.keys() - names if tables or tabular else ():
+            with suppress(UnreadableError):
+                rows = _file_rows(found.paths[name], parser, spec, spec.encoding, found.field)
+                yield from ((cells, True) for cells, _ in rows)
 
 
 def _is_table(path: Path, parser: Parser, spec: ExamplesSpec | LocalFiles) -> bool:
@@ -82,7 +94,7 @@ def _is_table(path: Path, parser: Parser, spec: ExamplesSpec | LocalFiles) -> bo
 
 def _file_rows(
     path: Path, parser: Parser, spec: ExamplesSpec | LocalFiles, encoding: str, key: str
-) -> Iterator[dict[str, Any]]:
+) -> _Rows:
     layouts = Layouts(spec.column, spec.columns or ColumnsSpec(), is_required=False)
     read = partial(read_file, path, layouts=layouts, encoding=encoding, documents=False)
     held_out = HeldOutRows(path.name, key, read, Reader.SHAPES)
@@ -91,27 +103,32 @@ def _file_rows(
             if not isinstance(row, Row) or not row.cells or (key and row.section not in ("", key)):
                 continue
             is_held_out = held_out.has_section(row.section) or held_out.marking_column(row)
-            if spec.train_split == EVERYTHING or not is_held_out:
-                yield row.cells
+            yield row.cells, bool(is_held_out) and spec.train_split != EVERYTHING
 
 
-def _with_lowest_hashes(rows: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Bottom-k sampling: keep as many rows as the limits allow, in the order of their hashes."""
-    kept: dict[int, dict[str, Any]] = {}
-    highest_first: list[tuple[int, int]] = []
-    ceiling = 1 << 64
-    size = 0
-    for cells in rows:
+class _LowestHashes:
+    """Bottom-k sampling: keeps as many rows as the limits allow."""
+
+    def __init__(self) -> None:
+        self._kept: dict[int, dict[str, Any]] = {}
+        self._highest_first: list[tuple[int, int]] = []
+        self._ceiling = 1 << 64
+        self._size = 0
+
+    def add(self, cells: dict[str, Any]) -> None:
+        kept = self._kept
         content = "\0".join([*cells, *map(text_of, cells.values())]).encode(errors="replace")
         key = int.from_bytes(hashlib.blake2b(content, digest_size=8).digest())
-        if key >= ceiling or key in kept:
-            continue
+        if key >= self._ceiling or key in kept:
+            return
         kept[key] = cells
-        size += len(content)
-        heapq.heappush(highest_first, (-key, len(content)))
-        while len(kept) > _ROWS_MAX or (size > _BYTES_MAX and len(kept) > _ROWS_MIN):
-            negated, length = heapq.heappop(highest_first)
-            ceiling = -negated
-            size -= length
-            del kept[ceiling]
-    return [kept[key] for key in sorted(kept)]
+        self._size += len(content)
+        heapq.heappush(self._highest_first, (-key, len(content)))
+        while len(kept) > _ROWS_MAX or (self._size > _BYTES_MAX and len(kept) > _ROWS_MIN):
+            negated, length = heapq.heappop(self._highest_first)
+            self._ceiling = -negated
+            self._size -= length
+            del kept[self._ceiling]
+
+    def rows(self) -> list[dict[str, Any]]:
+        return [self._kept[key] for key in sorted(self._kept)]

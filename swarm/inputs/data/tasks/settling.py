@@ -9,8 +9,9 @@ from murmura.protocols.run.data import ColumnsSpec, ExamplesSpec, LocalFiles
 from murmura.swarm.inputs.data.examples.headers import column_numbers
 from murmura.swarm.inputs.data.examples.layout import Layouts
 from murmura.swarm.inputs.data.tasks.guessing import Task, guess_task
-from murmura.swarm.inputs.data.tasks.kinds import task_kind
+from murmura.swarm.inputs.data.tasks.kinds import TaskKind, task_kind
 from murmura.swarm.inputs.data.tasks.pairs import pair_columns
+from murmura.swarm.inputs.data.tasks.placeholders import placeholders
 from murmura.swarm.inputs.data.tasks.profile import Rows, tables_in
 from murmura.swarm.inputs.data.tasks.sample import Sample, sample_of
 
@@ -60,7 +61,7 @@ def task_with(rows: Rows, named: ColumnsSpec) -> Task:
         return guess_task(rows, named)
     # No option names the choices, so advice that is pasted must bring them back.
     task = guess_task(rows)
-    for guess in filter(None, (task.certain, task.proposed)):
+    for guess in task.readings:
         if (guess.prompt, guess.answer) == (named.prompt, named.answer):
             return Task(certain=guess)
     return Task()
@@ -77,8 +78,13 @@ def with_certain_task(files: LocalFiles) -> LocalFiles:
     files, sample = sampled(files)
     named = files.columns or ColumnsSpec()
     columns = combined(named, task_with(sample.rows, named).certain)
-    columns = replace(columns, labels=task_kind(sample.rows, columns).labels)
+    columns = with_labels(columns, task_kind(sample.rows, columns), sample)
     return files if columns == named else replace(files, columns=columns)
+
+
+def with_labels(columns: ColumnsSpec, kind: TaskKind, sample: Sample) -> ColumnsSpec:
+    columns = replace(columns, labels=kind.labels)
+    return replace(columns, unlabelled=placeholders(sample, columns))
 
 
 def with_pairs(files: LocalFiles) -> LocalFiles | None:
