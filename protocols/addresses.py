@@ -137,7 +137,13 @@ def is_open(address: str) -> bool:
 
     Home routers block inbound IPv6, and a public QUIC address is usually that of a router.
     """
-    return is_public(address) and "/tcp/" in address and not address.startswith("/ip6/")
+    is_tcp = "/tcp/" in address and not has_port_zero(address)
+    return is_public(address) and is_tcp and not address.startswith("/ip6/")
+
+
+def has_port_zero(address: str) -> bool:
+    """Members of earlier releases announce this port when their router refuses a mapping."""
+    return "/tcp/0/" in f"{address}/" or "/udp/0/" in f"{address}/"
 
 
 def _port(value: str) -> str | None:

@@ -9,9 +9,11 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from typing import Protocol
+
+import trio
 
 from murmura.node.machine.dht.client import DhtDirectory
 from murmura.node.machine.host.clock import unix_s
@@ -25,8 +27,9 @@ from murmura.node.machine.p2pd.host import P2pdHost
 from murmura.node.machine.p2pd.kept_ports import KeptPorts
 from murmura.node.machine.p2pd.memory import transport_limit_bytes
 from murmura.node.machine.p2pd.process import P2pdOptions
-from murmura.node.machine.public_address import maps_port, router_addresses
+from murmura.node.machine.public_address import PublicAddresses
 from murmura.node.machine.rented import with_mapped_port
+from murmura.node.machine.router.mapping import PortMapping
 from murmura.node.services import Service
 from murmura.protocols.ids import PeerID
 from murmura.protocols.ports import Directory, Host
@@ -89,6 +92,8 @@ class Network:
     """Restart the transport, so that it forgets failed dials."""
     find_addresses: Callable[[NodeConfig], Awaitable[None]] = _no_router
     """Apply a change of the setting `internet`."""
+    refresh_addresses: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+    """Call before an invite or a reply code is made: the public address may have changed."""
     use_relay: Callable[[PeerID], Host | None] = lambda relay: None
     """Stop counting a standalone relay as a peer. Return the unfiltered host, if there is one."""
     transport_status: Callable[[], TransportStatus] = TransportStatus
@@ -109,17 +114,12 @@ async def open_network(
         listen=ports.wished(asked),
         announce=config.announce,
         metrics_listen=_metrics_listen(config),
-        nat_port_map=maps_port(config),
         memory_max_bytes=transport_limit_bytes(config),
     )
-    async with P2pdHost.open(options, identity.peer_id) as p2pd:
+    async with P2pdHost.open(options, identity.peer_id) as p2pd, AsyncExitStack() as stack:
         ports.keep(asked, p2pd.listen)
-
-        async def find_addresses(settings: NodeConfig) -> None:
-            p2pd.advertise([*mapped, *await router_addresses(settings, p2pd.listen)])
-            p2pd.map_port(wanted=maps_port(settings))
-
-        await find_addresses(config)
+        public = PublicAddresses(p2pd, PortMapping(paths.outer_port, rng), mapped)
+        await stack.enter_async_context(public.kept_current(config))
         directory = DhtDirectory(
             p2pd_socket=p2pd.control_path,
             runtime_dir=paths.runtime_dir,
@@ -150,7 +150,8 @@ async def open_network(
             listen_by_quic=p2pd.listen_by_quic,
             open_router=p2pd.open_router,
             restart=p2pd.restart,
-            find_addresses=find_addresses,
+            find_addresses=public.configure,
+            refresh_addresses=public.refresh,
             use_relay=p2pd.use_relay,
             transport_status=lambda: {
                 "pid": p2pd.p2pd_pid,

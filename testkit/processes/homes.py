@@ -9,6 +9,7 @@ whoever made them, however that ends. Used by tests, and by benchmarks.reach.
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -36,9 +37,18 @@ Router: TypeAlias = Literal["cone", "symmetric", "forwarding"]
 
 _IPV6: Final = "3fff:0:1"
 """Reserved for documentation, but public to go-libp2p."""
+_MAPPED: Final = "192.0.1.100"
+"""A second outer address, since miniupnpd refuses reserved ones. It too exists only in here."""
 _LINK: Final = Path(__file__).with_name("homes_link.py")
 _WITH_US: Final = ("setpriv", "--pdeathsig", "KILL")
 _OUT: Final[dict[Router, str]] = {"cone": "", "symmetric": "fully-random", "forwarding": ""}
+_MAPPING_CHAINS: Final = """
+table inet filter {
+  chain miniupnpd { }
+  chain prerouting_miniupnpd { }
+  chain postrouting_miniupnpd { }
+  chain prerouting { type nat hook prerouting priority dstnat; jump prerouting_miniupnpd; }
+}"""
 
 
 def missing() -> str:
@@ -91,6 +101,36 @@ class Homes:
         self.run(router, "ip address flush dev wan")
         self.run(router, f"ip address add 192.0.0.{next(self._fresh)}/26 dev wan")
 
+    def serve_port_mapping(
+        self, home: str, folder: Path, protocol: Literal["upnp", "natpmp"], *, grants: bool = True
+    ) -> None:
+        """Run miniupnpd on one home's router, with one protocol."""
+        router = f"router of {home}"
+        self.run(router, "nft -f -", stdin=_MAPPING_CHAINS)
+        self.run(router, f"ip address add {_MAPPED}/32 dev wan")
+        for name in self._holders.keys() - {router, "internet", *ROUTERS}:
+            self.run(name, f"ip route add {_MAPPED} dev wan")
+        settings = {
+            "ext_ifname": "wan",
+            "ext_ip": _MAPPED,
+            "listening_ip": "lan",
+            "enable_upnp": "yes" if protocol == "upnp" else "no",
+            "enable_natpmp": "yes" if protocol == "natpmp" else "no",
+            "secure_mode": "yes",
+            "uuid": "00000000-0000-0000-0000-000000000001",
+        }
+        lines = [f"{key}={value}" for key, value in settings.items()]
+        lines.append(f"{'allow' if grants else 'deny'} 0-65535 0.0.0.0/0 0-65535")
+        (path := folder / f"{home}.conf").write_text("\n".join(lines) + "\n")
+        self.start(router, "miniupnpd", "-d", "-f", str(path), "-P", str(folder / f"{home}.pid"))
+        port = ":1900" if protocol == "upnp" else ":5351"
+        _wait(lambda: port in self.run(router, "ss -uln"))
+
+    def mapped_ports(self, home: str) -> list[int]:
+        """Return the outer ports that miniupnpd forwards."""
+        rules = self.run(f"router of {home}", "nft list chain inet filter prerouting_miniupnpd")
+        return [int(port) for port in re.findall(r"dport (\d+)", rules)]
+
     def plug_in_elsewhere(self, home: str) -> None:
         """From the cable to the Wi-Fi: the machine itself has another address."""
         gateway = f"192.168.{[*ROUTERS].index(home) + 1}.1"
@@ -115,6 +155,10 @@ class Homes:
 
     def drop_udp(self, home: str) -> None:
         self._filter(home, "ip no_udp", "forward", "meta l4proto udp drop")
+
+    def block_tcp(self, home: str) -> None:
+        """As a firewall on the machine does, whatever the router forwards."""
+        self._filter(home, "ip no_tcp", "forward", 'iifname "wan" meta l4proto tcp drop')
 
     def break_link(self, public: str, address: str) -> None:
         """Silently drop everything between a public host and one address."""

@@ -4,6 +4,7 @@ With TWO_HOMES_MODEL, they tune the model in that directory with the default opt
 """
 
 import os
+import shutil
 import sys
 from contextlib import ExitStack
 
@@ -114,6 +115,21 @@ def test_both_screens_name_a_relay_if_the_routers_allow_no_connection(machines, 
     first, second = exchange_codes(*machines)
     first.expect("Not connected: .*start `murmura relay")
     second.expect("If the code fails, ask them to start `murmura relay")
+
+
+@pytest.mark.skipif(not shutil.which("miniupnpd"), reason="needs miniupnpd")
+def test_an_invite_whose_port_is_dead_leads_to_a_reply_code(machines, move_in, tmp_path):
+    homes = move_in("cone")
+    homes.serve_port_mapping("left", tmp_path, "upnp")
+    homes.block_tcp("left")
+    owner, friend = machines
+    first = owner.start(train_command(owner))
+    first.answer(CONSENT, "y")
+    second = friend.start(first.expect(r"(murmura join \w+)\n")[1] + " --no-service")
+    assert homes.mapped_ports("left")
+    second.answer(CONSENT, "y")
+    owner.run(second.expect(r"reply code: (.*)\n")[1])
+    second.answer("Hours to train")
 
 
 def test_without_consent_no_packet_goes_to_a_third_party(machines, move_in):

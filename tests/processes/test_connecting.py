@@ -2,6 +2,7 @@
 
 import dataclasses
 import re
+import shutil
 import subprocess
 import sys
 import time
@@ -21,6 +22,7 @@ pytestmark = [
     pytest.mark.process,
     pytest.mark.skipif(bool(missing()), reason=f"homes behind routers: {missing()}"),
 ]
+needs_miniupnpd = pytest.mark.skipif(not shutil.which("miniupnpd"), reason="needs miniupnpd")
 STUN = ("--stun", PUBLIC["other"])
 LISTEN = ("--listen", "/ip4/0.0.0.0/tcp/0", "--listen", "/ip6/::/tcp/0")
 
@@ -103,6 +105,30 @@ def test_a_code_connects_two_cone_routers_and_survives_a_restart(build, delay_s)
     connect(inviter, joiner)
     assert joiner.stop() == 0
     wait_joined(internet.helper("right"))
+
+
+@needs_miniupnpd
+@pytest.mark.parametrize("protocol", ["upnp", "natpmp"])
+def test_an_invite_with_a_mapped_port_survives_a_restart(build, protocol):
+    internet = build("symmetric", "symmetric")
+    internet.homes.serve_port_mapping("left", internet.folder, protocol)
+    inviter = internet.helper("left", *internet.run, "--port-map")
+    until(lambda: inviter.ask("invite")["reach"] == "anywhere")
+    invite = join(inviter)
+    assert len(internet.homes.mapped_ports("left")) == 1
+    assert inviter.stop() == 0
+    assert internet.homes.mapped_ports("left") == []
+    internet.helper("left", *internet.run, "--port-map")
+    wait_joined(internet.helper("right", *invite))
+
+
+@needs_miniupnpd
+def test_a_router_that_refuses_a_port_leads_to_a_reply_code(build):
+    internet = build("cone", "cone")
+    internet.homes.serve_port_mapping("left", internet.folder, "upnp", grants=False)
+    inviter = internet.helper("left", *internet.run, "--port-map", *STUN)
+    assert inviter.ask("invite")["reach"] == "with a reply"
+    until(lambda: re.search("UPnP (refuses a|has no free) port", inviter.log.read_text()))
 
 
 def test_a_code_connects_two_ipv6_firewalls(build):

@@ -123,6 +123,7 @@ class _Commands:
         }
 
     async def invite(self, params: Params) -> dict[str, Any]:
+        await self._machine.network.refresh_addresses()
         addresses = await self._machine.wait_for_addresses()
         if not addresses:
             raise ControlError(

@@ -78,7 +78,8 @@ async def wait_to_be_dialled(
                 and own
                 and not membership.first
             ):
-                _advise(machine, own, membership)
+                await machine.network.refresh_addresses()
+                _advise(machine, machine.host.addresses() or own, membership)
                 needs_advice = False
 
 

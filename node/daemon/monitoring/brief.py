@@ -22,14 +22,12 @@ from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.hints import complete_hints
 from murmura.node.machine.host.page_link import page_link
 from murmura.node.machine.host.screen import Screen
-from murmura.node.machine.public_address import maps_port
-from murmura.node.machine.reachability.reaching import MAPPED_S
 from murmura.node.modes import info_of
 from murmura.node.stored.status_view.activity import SPARE
 from murmura.node.stored.status_view.figures import ProgressFigures
 from murmura.node.stored.status_view.notices import further_text
 from murmura.node.stored.status_view.view import StatusView
-from murmura.protocols.addresses import is_loopback, is_open
+from murmura.protocols.addresses import is_loopback
 from murmura.protocols.answers import Answers, Score, answers_text, earlier_text
 from murmura.protocols.evidence import ROWS_MIN
 from murmura.protocols.invite import Invite
@@ -65,7 +63,7 @@ class Brief:
         for line in self.details:
             log.info(line)
         if self.greets and self.invites:
-            await _wait_for_mapping(participation)
+            await participation.machine.wait_for_addresses()
         if self.greets:
             self.screen.say(*self._greeting(participation))
         async with trio.open_nursery() as nursery:
@@ -320,15 +318,6 @@ def possible_joiners(invite: Invite, *, has_tried_internet: bool) -> str:
     if has_tried_internet:
         return "machines in your network (elsewhere: a relay, see `murmura help connecting`)"
     return "machines in your network (elsewhere: `murmura train DATA --internet`)"
-
-
-async def _wait_for_mapping(participation: Participation) -> None:
-    """With a mapped port in the invite, others need no reply code."""
-    machine = participation.machine
-    with trio.move_on_after(MAPPED_S if maps_port(machine.config) else 0.0):
-        while not any(map(is_open, machine.host.addresses())):  # noqa: ASYNC110 - polls
-            await trio.sleep(_REDRAW_S)
-    await machine.wait_for_addresses()
 
 
 def _has_keyboard() -> bool:

@@ -3,6 +3,7 @@
 state_dir/identity.key       Ed25519 identity, 0600
 state_dir/lock               held by the running daemon
 state_dir/ports.msgpack      automatically chosen ports, reused on the next start
+state_dir/outer-port         the port that the router forwards, asked for again on the next start
 state_dir/last-run.msgpack   the node's last run, and how it was specified
 state_dir/socket             the control socket's location, for commands given another one or none
 state_dir/runs/<run id>/     run.msgpack (canonical bytes), key (private runs), peers.msgpack
@@ -65,6 +66,10 @@ class Paths:
     @property
     def ports(self) -> Path:
         return self.state_dir / "ports.msgpack"
+
+    @property
+    def outer_port(self) -> Path:
+        return self.state_dir / "outer-port"
 
     @property
     def last_run(self) -> Path:

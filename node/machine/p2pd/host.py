@@ -65,7 +65,7 @@ STEADY_S: Final = 60.0
 REFRESH_S: Final = 10.0
 """Interval between refreshes of our addresses and connected peers: two small requests to p2pd."""
 REFRESH_FIRST_S: Final = 2.0
-"""The first interval, which then doubles. A router's port mapping adds an address within seconds."""
+"""The first interval, which then doubles."""
 REFRESH_PAUSE_S: Final = 0.2
 """Debounces refreshes when several peers connect together."""
 MISSES_MAX: Final = 3
@@ -298,12 +298,6 @@ class P2pdHost:
             self._options = dataclasses.replace(
                 self._options, listen=[*self._options.listen, *more]
             )
-            self.restart()
-
-    def map_port(self, *, wanted: bool) -> None:
-        """Start or stop asking the router for a port. A change restarts p2pd."""
-        if wanted != self._options.nat_port_map:
-            self._options = dataclasses.replace(self._options, nat_port_map=wanted)
             self.restart()
 
     @property

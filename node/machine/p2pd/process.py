@@ -57,8 +57,6 @@ class P2pdOptions:
     """Relays to be reachable through when this node is behind a NAT."""
     autonat: bool = True
     """Ask peers to dial back, to learn whether we are reachable."""
-    nat_port_map: bool = False
-    """Ask the router for a port (UPnP, NAT-PMP)."""
     routes: bool = True
     """Take part in peer routing and pubsub, which would link the runs of a standalone relay."""
     connections_low: int = 256
@@ -223,7 +221,6 @@ def _arguments(options: P2pdOptions) -> list[str]:
         # Every release prefers Noise. Go's TLS stack would only add to what non-members can reach.
         "tls": False,
         "autonat": options.autonat,
-        "natPortMap": options.nat_port_map,
         # Peer routing: without libp2p's Kademlia, a peer known only by its PeerID cannot be dialled,
         # and each node would know only the peers that it has met itself.
         "dhtServer": options.routes,

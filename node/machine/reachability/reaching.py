@@ -22,8 +22,6 @@ from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
 
 ASK_FIRST_S: Final = 1.0
 """Delay of the first check; it then doubles. Best before training, as p2pd may have to restart."""
-MAPPED_S: Final = 5.0
-"""The first delay when a router is to map a port."""
 ASK_EVERY_S: Final = 300.0
 ASKED_MAX: Final = 8
 """Members asked per check. One successful dial-back is enough."""
@@ -50,7 +48,7 @@ class Reaching:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Request dial-backs periodically until cancelled."""
         task_status.started()
-        pause_s = MAPPED_S if maps_port(self._machine.config) else ASK_FIRST_S
+        pause_s = ASK_FIRST_S
         while True:
             await trio.sleep(pause_s * self._machine.rng.uniform(0.8, 1.2))
             await self.ask_members()
@@ -107,19 +105,19 @@ class DialBack:
             raise Refusal("busy", "this node cannot dial back at the moment", 10.0)
         self._dialling += 1
         try:
-            reached = await _any_answers(str(host), request.ports)
+            reached = await any_answers((str(host), port) for port in request.ports)
         finally:
             self._dialling -= 1
         return ReachReply(reached=reached, from_afar=is_public(address), relays=self._relays)
 
 
-async def _any_answers(host: str, ports: Iterable[int]) -> bool:
-    """Return whether libp2p listens on one of these TCP ports, revealing no other listener."""
+async def any_answers(places: Iterable[tuple[str, int]]) -> bool:
+    """Return whether libp2p listens on one of these hosts and TCP ports, revealing no other listener."""
     answered = False
 
-    async def dial(port: int) -> None:
+    async def dial(host: str, port: int) -> None:
         nonlocal answered
-        with suppress(OSError, trio.BrokenResourceError):
+        with suppress(OSError, UnicodeError, trio.BrokenResourceError):
             async with await trio.open_tcp_stream(host, port) as stream:
                 greeting = bytearray()
                 while LIBP2P_GREETING.startswith(greeting) and len(greeting) < len(LIBP2P_GREETING):
@@ -132,8 +130,8 @@ async def _any_answers(host: str, ports: Iterable[int]) -> bool:
 
     with trio.move_on_after(DIAL_S):
         async with trio.open_nursery() as nursery:
-            for port in ports:
-                nursery.start_soon(dial, port)
+            for host, port in places:
+                nursery.start_soon(dial, host, port)
     return answered
 
 

@@ -25,7 +25,7 @@ from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.run.relay_pass import resolve_pass
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.node.stored.run_file.reading import known_here, read_run_file, warnings_about
-from murmura.protocols.addresses import is_open, is_public
+from murmura.protocols.addresses import has_port_zero, is_open, is_public
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID, RunID
@@ -134,7 +134,7 @@ class Membership:
 
     def targets(self, own: PeerID) -> list[str]:
         """Return the addresses to dial, without duplicates or our own."""
-        unique = dict.fromkeys((*self.addresses, *self.remembered))
+        unique = _usable((*self.addresses, *self.remembered))
         return [address for address in unique if check_address(address) != own]
 
     def invite(self, own_addresses: Sequence[str]) -> Invite:
@@ -142,7 +142,7 @@ class Membership:
 
         Public addresses lead, so that the invite of a node behind NAT works through other members.
         """
-        candidates = dict.fromkeys(
+        candidates = _usable(
             (*sorted(own_addresses, key=_is_local), *self.addresses, *self.remembered)
         )
         abroad = [address for address in candidates if not _is_local(address)]
@@ -155,7 +155,7 @@ class Membership:
 
 def way_to(addresses: Sequence[str]) -> str:
     """Return the address to dial and store for a member; loopback only if it has no other."""
-    return min(addresses, key=_is_local)
+    return min(addresses, key=lambda address: (has_port_zero(address), _is_local(address)))
 
 
 def with_members(remembered: Sequence[str], present: Sequence[str]) -> list[str]:
@@ -322,6 +322,10 @@ def kept_addresses(folder: Path) -> list[str]:
 def last_members(spec: RunSpec | None, folder: Path) -> frozenset[PeerID]:
     """Return the members that the mode recorded when this node last left the run."""
     return info_of(spec.mode).last_members(folder) if spec is not None else frozenset()
+
+
+def _usable(addresses: Iterable[str]) -> list[str]:
+    return [address for address in dict.fromkeys(addresses) if not has_port_zero(address)]
 
 
 def _is_address(address: str) -> bool:

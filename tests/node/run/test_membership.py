@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from murmura.node.commands.cli.entry import run as cli
+from murmura.node.daemon.joining.replying import reach_of
 from murmura.node.errors import ConfigError, PermissionRefusedError
 from murmura.node.machine.host.config import load
 from murmura.node.stored.run.membership import (
@@ -214,3 +215,14 @@ def test_an_invite_without_an_address_is_said_to_lead_to_nobody(tmp_path: Path) 
     with pytest.raises(ConfigError, match="names no address"):
         membership(tmp_path / "b", join=made)
     assert membership(tmp_path / "c", join=made, bootstrap=(FAR,)).addresses == (FAR,)
+
+
+def test_port_0_is_neither_dialled_nor_passed_on(tmp_path: Path) -> None:
+    refused = FAR.replace("/4001/", "/0/")
+    ours = membership(tmp_path, run=run_file(tmp_path))
+    ours.remember(FAR)
+    ours.remember(refused)
+    assert ours.targets(SeededSigner(2).peer_id) == [FAR]
+    assert ours.invite([refused]).addresses == (FAR,)
+    assert way_to([refused, FAR]) == FAR
+    assert reach_of(Invite(run=ours.run_id, addresses=(refused,))) == "local"
