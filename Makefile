@@ -22,7 +22,7 @@ LIVE = $(shell ls -r tests/deploy/live/test_*.py)
 # Tests start hundreds of Python processes, each of which would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install setup example demo docs reference lint test test-journeys test-slice test-install test-processes test-gpu test-deploy test-all soak format clean
+.PHONY: help install setup example demo docs reference lint test test-journeys test-slice test-install test-newest test-processes test-gpu test-deploy test-all soak format clean
 
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -84,6 +84,14 @@ test-slice: setup ## A hundredth of the tests that only test-all has. The commit
 test-install: setup ## Install the last commit with only its declared dependencies, and train.
 	PIP_COMPILE=false $(BIN)/python -m benchmarks.first_run --json --any-speed
 
+NEWEST ?= build/newest
+JOURNEYS ?= -m journey tests/journeys
+test-newest: ## The install test and the main journeys with the newest allowed torch, in the environment NEWEST.
+	$(PYTHON) -m venv --clear $(NEWEST)
+	$(NEWEST)/bin/pip install --quiet -e '.[dev,huggingface,quantization,documents]'
+	$(NEWEST)/bin/python -m benchmarks.first_run --json --any-speed --newest-torch
+	$(NEWEST)/bin/python -m pytest -q $(JOURNEYS)
+
 # Each of these tests starts several daemons, so a further worker would starve them.
 test-processes: JOBS = $(shell nproc)
 test-processes: setup ## Every test that starts real processes, including the journeys.
@@ -100,7 +108,7 @@ test-deploy: setup ## The units under systemd, the image, the manifests and the 
 	  sh -c 'ip link set lo up && $(PYTEST) -o faulthandler_timeout=5400 $(LIVE); exit $$?'
 
 test-all: export RESUME = --resume=build/passed/$(CONTENT)
-test-all: lint ## All of the above but test-gpu, every process test, simulator seed and injected bug. Resumes after a break.
+test-all: lint ## All of the above but test-gpu and test-newest, every process test, simulator seed and injected bug. Resumes after a break.
 	$(INSTALL) -e '.[clients]' || echo "without the extra 'clients'; its tests are skipped" >&2
 	$(PYTEST) -m "not process and not soak"
 	$(MAKE) test-processes test-install test-deploy

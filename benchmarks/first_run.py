@@ -57,12 +57,14 @@ microbatches = 2
 )
 @click.option("--python", default=sys.executable, help="The interpreter (default: this one).")
 @click.option("--any-speed", is_flag=True, help="Check the results, but no time limits.")
-def main(*, as_json: bool, source: str, python: str, any_speed: bool) -> None:
+@click.option("--newest-torch", is_flag=True, help="Instead of the release that the README names.")
+def main(*, as_json: bool, source: str, python: str, any_speed: bool, newest_torch: bool) -> None:
     """Measure, print, and exit 1 when something fails or a bound is broken."""
     # A short path: a unix socket's has at most 107 bytes.
     with tempfile.TemporaryDirectory(prefix="murmura-") as name:
         newcomer = Joiner(Path(name))
-        result = newcomer.install(python, source or f"git+{ROOT.as_uri()}")
+        torch = "torch" if newest_torch else _torch()
+        result = newcomer.install(python, source or f"git+{ROOT.as_uri()}", torch)
         result |= newcomer.first_run()
     broken = [
         f"{key} is {result[key]}, not at most {bound}"
@@ -95,19 +97,19 @@ class Joiner:
             "CXX": "false",
         }
 
-    def install(self, python: str, source: str) -> dict[str, Any]:
+    def install(self, python: str, source: str, torch: str) -> dict[str, Any]:
         """Install with pip, into a virtual environment of its own."""
         began_s = time.monotonic()
         self._run(python, "-m", "venv", str(self._bin.parent))
-        self._type("pip", "install", "--quiet", source, _torch())
+        self._type("pip", "install", "--quiet", source, torch)
         seconds = time.monotonic() - began_s
         files = (path for path in self._bin.parent.rglob("*") if not path.is_symlink())
         size = sum(path.stat().st_size for path in files if path.is_file())
-        torch = self._run("python", "-c", "import torch; print(torch.__version__)").strip()
+        version = self._run("python", "-c", "import torch; print(torch.__version__)").strip()
         return {
             "install_seconds": round(seconds, 1),
             "install_megabytes": round(size / 1e6),
-            "torch": torch,
+            "torch": version,
         }
 
     def first_run(self) -> dict[str, Any]:

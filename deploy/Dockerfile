@@ -36,7 +36,9 @@ FROM python:3.11-slim-bookworm
 RUN useradd --system --uid 10001 --user-group --no-create-home --shell /usr/sbin/nologin murmura \
     && install -d -o murmura -g murmura -m 0700 /var/lib/murmura /run/murmura
 COPY --from=build /opt/murmura /opt/murmura
-ENV PATH=/opt/murmura/bin:$PATH \
+# GKE mounts NVIDIA's driver at /usr/local/nvidia, and expects the image to search there.
+ENV PATH=/opt/murmura/bin:$PATH:/usr/local/nvidia/bin \
+    LD_LIBRARY_PATH=/usr/local/nvidia/lib64 \
     PYTHONDONTWRITEBYTECODE=1 \
     HF_HOME=/var/lib/murmura/huggingface \
     MURMURA_STATE_DIR=/var/lib/murmura/node \

@@ -16,6 +16,7 @@ OFFERED: Final[dict[str, tuple[str, ...]]] = {
         "finished",
         "step",
         "steps",
+        "peers",
         "shuffle",
         "sync_scheduler",
         "status",

@@ -9,6 +9,7 @@ PrivateUse1 slot), so only child processes import it.
 
 from __future__ import annotations
 
+import math
 import weakref
 from collections import Counter
 from contextlib import nullcontext
@@ -30,6 +31,10 @@ class State:
     capacity: int = 8 << 30
     allocation_max: int = 8 << 30
     """Larger allocations fail although memory is free, as they do when it is fragmented."""
+    pages: bool = False
+    """As under WSL 2, allocations beyond the capacity succeed."""
+    allowed: float = math.inf
+    """The limit that torch has been given."""
     capability: tuple[int, int] = (6, 1)
     """This computes in float32, (7, 5) in float16, and (8, 0) in bfloat16."""
     name: str = "simulated"
@@ -69,7 +74,8 @@ class State:
             raise torch.AcceleratorError("CUDA error: unspecified launch failure\nDetails.")
 
     def allocate(self, size: int) -> None:
-        if size > min(self.allocation_max, self.capacity - self.used):
+        limit = min(self.allowed, math.inf if self.pages else self.capacity)
+        if size > min(self.allocation_max, limit - self.used):
             self.refused += 1
             if self.is_metal:
                 raise RuntimeError(f"MPS backend out of memory (MPS allocated: {self.used} bytes)")
@@ -131,6 +137,10 @@ class _Backend(backend_registration._DummyBackendModule):
     def mem_get_info(self, device):
         state.require_working()
         return state.capacity - state.used, state.capacity
+
+    def set_per_process_memory_fraction(self, fraction, device):
+        assert 0 <= fraction <= 1
+        state.allowed = fraction * state.capacity
 
     def memory_allocated(self, device):
         return state.used

@@ -54,6 +54,13 @@ def test_the_user_is_that_of_the_manifests_and_not_root() -> None:
     assert f"fsGroup: {group}\n" in manifest
 
 
+def test_the_image_finds_the_driver_that_gke_mounts() -> None:
+    final_stage = DOCKERFILE.read_text("utf-8").rpartition("\nFROM ")[2]
+    variables = dict(re.findall(r"(\w*PATH)=(\S+)", final_stage))
+    assert "/usr/local/nvidia/lib64" in variables["LD_LIBRARY_PATH"].split(":")
+    assert "/usr/local/nvidia/bin" in variables["PATH"].split(":")
+
+
 def test_variables_are_settings() -> None:
     names = set(re.findall(r"\b(MURMURA_\w+)=", DOCKERFILE.read_text("utf-8")))
     assert names

@@ -6,6 +6,7 @@ import importlib
 import importlib.util
 import re
 from functools import cache
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any, Final
 
@@ -240,6 +241,24 @@ def test_kubernetes_would_take_it(rendered: Any, overlay: str) -> None:
 def test_the_default_drain_fits_the_base(rendered: Any) -> None:
     value = float(_environment(rendered("cpu"))["MURMURA_DRAIN_S"]["value"])
     assert value == NodeConfig().drain_s
+
+
+def test_a_pod_with_a_gpu_does_not_fall_back_to_its_cpu(rendered: Any) -> None:
+    assert _environment(rendered("gpu"))["MURMURA_DEVICE"]["value"] == "cuda"
+
+
+@pytest.mark.parametrize("address", ["169.254.169.254", "169.254.20.10", "10.0.0.10"])
+def test_any_resolver_is_reachable_but_no_other_port_of_it(rendered: Any, address: str) -> None:
+    def covers(block: dict[str, Any]) -> bool:
+        inside = [ip_address(address) in ip_network(n) for n in (block["cidr"], *block["except"])]
+        return inside[0] and not any(inside[1:])
+
+    ports = [
+        rule.get("ports")
+        for rule in rendered("cpu")["NetworkPolicy"]["spec"]["egress"]
+        if "to" not in rule or any(covers(to["ipBlock"]) for to in rule["to"] if "ipBlock" in to)
+    ]
+    assert ports == [[{"port": 53, "protocol": "UDP"}, {"port": 53, "protocol": "TCP"}]]
 
 
 def test_a_pod_with_several_gpus_uses_all_and_has_shared_memory(rendered: Any) -> None:

@@ -5,9 +5,14 @@ import sys
 from pathlib import Path
 
 import pytest
-import torch
 
-from murmura.swarm.runtime.hosting.device import gpus
+from murmura.swarm.runtime.hosting.threads import disable_native_jit
+
+disable_native_jit()  # as every command does
+
+import torch  # noqa: E402
+
+from murmura.swarm.runtime.hosting.device import gpus  # noqa: E402
 
 if not (gpus() or torch.mps.is_available()):
     sys.exit("No tests were run: PyTorch finds no GPU. If there is one, `murmura doctor` says why.")

@@ -39,6 +39,44 @@ def test_the_simulation_has_the_rules_of_a_gpu(card):
         x.clone()
 
 
+def test_memory_runs_out_although_the_driver_would_page(card, monkeypatch, tmp_path):
+    card.pages = True
+    card.capacity = card.used + (1 << 30)
+    monkeypatch.setattr("murmura.swarm.runtime.hosting.device.PAGING_DRIVER", tmp_path)
+    find_device(SETTING)
+    with pytest.raises(torch.OutOfMemoryError):
+        torch.empty(1 << 30, dtype=torch.uint8, device=CARD)
+    card.take(taken := 1 << 29)  # before the next plan
+    try:
+        assert free_bytes(CARD) <= 1 << 28
+        assert card.allowed == pytest.approx(card.used + free_bytes(CARD))
+    finally:
+        card.free(taken)
+
+
+def test_more_than_the_free_memory_is_refused(card):
+    if SETTING != "cuda":
+        pytest.skip("an Apple GPU shares the host's memory")
+    find_device(SETTING)
+    with pytest.raises(torch.OutOfMemoryError):
+        torch.empty(free_bytes(CARD) + (1 << 30), dtype=torch.uint8, device=CARD)
+
+
+def test_a_product_of_inner_size_one_needs_no_compiler(card, monkeypatch, tmp_path):
+    """The backward pass of a block of one query has it."""
+    monkeypatch.setenv("CC", "false")
+    monkeypatch.setenv("TRITON_CACHE_DIR", str(tmp_path))
+    columns, rows = torch.rand(4, 8, 1), torch.rand(4, 1, 8)
+    torch.testing.assert_close(torch.bmm(columns.to(CARD), rows.to(CARD)).cpu(), columns @ rows)
+
+
+def test_doctor_names_a_missing_compiler(card, monkeypatch):
+    card.require_simulation()
+    monkeypatch.setenv("PATH", "")
+    monkeypatch.delenv("CC", raising=False)
+    assert "needs gcc and python3-dev" in check_gpus()[0].detail
+
+
 def test_a_working_gpu_is_used(card):
     assert find_device(SETTING) == NAME
     card.require_simulation()

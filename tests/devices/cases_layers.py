@@ -1,10 +1,13 @@
 """The faster forms of a model's layers give the CPU's results, or are not used."""
 
+from types import SimpleNamespace
+
 import pytest
 import torch
 import transformers
 
 from murmura.swarm.inputs.huggingface import expert_batches, gpu_layers, gpu_trials
+from murmura.swarm.inputs.huggingface.attention import sdpa
 from murmura.swarm.inputs.huggingface.causal_lm import bare
 from murmura.swarm.inputs.huggingface.frozen import freeze, operand
 from murmura.swarm.inputs.huggingface.grouped import grouped_product
@@ -50,6 +53,28 @@ def test_batched_experts(card, kind, bits, rank, capability, error):
     found, expected = (results(mixture(kind, bits=bits, rank=rank), on) for on in (CARD, CPU))
     assert relative_error(found, expected) < error
     assert all(gpu_trials.works(trial, CARD) for trial in TRIALS)
+
+
+@pytest.mark.parametrize("is_causal", [True, False])
+@pytest.mark.parametrize("length", [33, 65])
+def test_masked_attention_with_one_key_head(card, monkeypatch, length, is_causal):
+    """At these lengths, CUDA's kernel misreads the last row of the mask if the heads share memory."""
+
+    def kernel(query, key, value, *arguments, **options):
+        strides.extend([key.stride(1), value.stride(1)])
+        return plain(query, key, value, *arguments, **options)
+
+    def attended(device):
+        inputs = (each.to(device) for each in (query, key, value, mask))
+        return sdpa(SimpleNamespace(num_key_value_groups=4, is_causal=is_causal), *inputs)[0].cpu()
+
+    strides, plain = [], torch.nn.functional.scaled_dot_product_attention
+    monkeypatch.setattr(torch.nn.functional, "scaled_dot_product_attention", kernel)
+    query, key, value = torch.randn(2, 6, length, 64).split([4, 1, 1], dim=1)
+    mask = torch.ones(2, 1, length, length, dtype=torch.bool).tril().triu(-8)
+    with torch.no_grad():
+        torch.testing.assert_close(attended(CARD), attended(CPU), atol=1e-3, rtol=1e-3)
+    assert min(strides) > 0
 
 
 @pytest.mark.sampled

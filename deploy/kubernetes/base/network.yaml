@@ -33,15 +33,8 @@ spec:
       ports:
         - port: 4001
           protocol: TCP
-    - to:
-        - namespaceSelector: {}
-          podSelector:
-            matchLabels:
-              k8s-app: kube-dns
-        # NodeLocal DNSCache, in clusters that have it.
-        - ipBlock:
-            cidr: 169.254.20.10/32
-      ports:
+    # The resolver may be a pod, a cache on the node or, with GKE's Cloud DNS, the metadata server.
+    - ports:
         - port: 53
           protocol: UDP
         - port: 53

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-import gc
+import atexit
 import os
 import sys
 from typing import Final
 
 from murmura.node.machine.host.command_line import erase_secrets
+from murmura.swarm.runtime.hosting.threads import disable_native_jit
 
 _DAEMON: Final = "murmura.node.daemon.assembly.daemon"
+_OUTPUT_LOST: Final = 120
+"""Python's own exit code for that."""
 
 
 def main() -> None:
     """Entry point of `murmura`. Never returns: exits with a code of node.exit_codes."""
     erase_secrets()
+    disable_native_jit()
     from murmura.node.commands.cli.entry import run
 
     code = run(sys.argv[1:])
@@ -25,5 +29,19 @@ def main() -> None:
 
         flush_all()
         os._exit(code)
-    gc.freeze()  # collecting the modules of torch would delay the exit by a second
+    if "torch" in sys.modules:
+        atexit.register(_exit_without_finalization, code)
     sys.exit(code)
+
+
+def _exit_without_finalization(code: int) -> None:
+    """Freeing the modules of torch takes a second, and Triton reports what is not freed as leaks."""
+    atexit.unregister(_exit_without_finalization)
+    atexit._run_exitfuncs()
+    for stream in (sys.stdout, sys.stderr):
+        try:
+            if stream and not stream.closed:
+                stream.flush()
+        except OSError:
+            code = _OUTPUT_LOST
+    os._exit(code)

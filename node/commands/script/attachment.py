@@ -198,6 +198,12 @@ class Attachment:
                     self._ranks.tensors.settle()
                     self._peer.check_model()
                 if average and not self.finished:
+                    if self._peer and self.steps and self.step < self.steps:
+                        log.warning(
+                            "leaving at step %d of %d, so this is not the run's final model",
+                            self.step,
+                            self.steps,
+                        )
                     self._on_peer("leave", ScriptPeer.average_last)
         except RankError as error:
             log.warning("leaving without a last average: %s", error)
@@ -207,9 +213,14 @@ class Attachment:
     close = leave
 
     @property
+    def peers(self) -> int:
+        """The number of other peers in the run, or 0 after leaving it."""
+        return self._position.peers
+
+    @property
     def has_company(self) -> bool:
         """Whether this peer is in the run with at least one other peer."""
-        return self._position.has_company
+        return self.peers > 0
 
     def _stepped(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
         """Called by torch after each step that the optimizer has done."""
@@ -247,7 +258,7 @@ class Attachment:
             for hook in self._hooks:
                 hook.remove()
             atexit.unregister(self.leave)
-            self._agreed = replace(self._agreed, is_here=False, has_company=False)
+            self._agreed = replace(self._agreed, is_here=False, peers=0)
             self._ranks.close()
             if self._peer:
                 self._peer.leave()

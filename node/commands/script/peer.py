@@ -39,7 +39,8 @@ class Position:
     """The script has no further round to wait for."""
     stops: bool = False
     """This peer has left or is leaving before the end of the run."""
-    has_company: bool = False
+    peers: int = 0
+    """The other peers in the run."""
 
 
 class ScriptPeer:
@@ -81,7 +82,7 @@ class ScriptPeer:
             is_here=self._is_here,
             is_free=self._thread.free.is_set(),
             stops=self._stops,
-            has_company=self._is_here and mode is not None and mode.group_status.peers > 0,
+            peers=mode.group_status.peers if self._is_here and mode is not None else 0,
         )
 
     def status(self) -> dict[str, Any]:

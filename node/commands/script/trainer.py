@@ -14,17 +14,20 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, Literal
 
+import torch
+
 from murmura.node.commands.script.attach import Attachment, attach
-from murmura.node.commands.script.join import Swarm
+from murmura.node.commands.script.join import Swarm, join
 from murmura.node.commands.script.schedule import SeekableSchedule, is_step_based
 from murmura.node.errors import BusyError, NodeError
 from murmura.node.machine.host.files import exclusive
 from murmura.node.machine.host.paths import default_state_dir
+from murmura.swarm.training.script.thread import WITHOUT_END
 
 if TYPE_CHECKING:
     from murmura.node.commands.script.optimizer import Strategy
@@ -38,14 +41,15 @@ except ImportError as error:
     ) from error
 
 _LOOK_S: Final = 0.5
+_NODE_OPTIONS: Final = ("listen", "state_dir", "private")
 
 
 class TrainerCallback(_Base):  # type: ignore[misc]
     """Attaches a Trainer's optimizer to a run until `train()` returns or raises.
 
-    A new run has as many steps as the Trainer that starts it. When the run ends, all Trainers stop
-    with the same model, which `save_model` can then write. A Trainer that reaches its own step
-    limit first leaves early.
+    A new run has as many steps as the Trainer that starts it. A joining Trainer that is constructed
+    with this callback takes the run's length as its `max_steps`. When the run ends, all Trainers
+    stop with the same model, which `save_model` can then write.
 
     Each peer shuffles its dataset differently, and its learning-rate schedule follows the run's
     progress. Under `torchrun` or `accelerate launch`, the job's ranks are one peer.
@@ -79,6 +83,27 @@ class TrainerCallback(_Base):  # type: ignore[misc]
         self._options = options
         self.attached: Attachment | None = None
         """The `Attachment`, available during and after training."""
+
+    def on_init_end(self, args: Any, state: Any, control: Any, **_: Any) -> None:
+        """Once `train()` has been called, a Trainer can no longer be made to train longer."""
+        if not self._asked:
+            return
+        steps = [self._run_steps(args) if args.process_index == 0 else None]
+        if args.world_size > 1:
+            torch.distributed.broadcast_object_list(steps)
+        if steps[0] not in (None, WITHOUT_END):
+            args.max_steps = steps[0]
+
+    def _run_steps(self, args: Any) -> int | None:
+        """Ask the run's members. If none responds, `attach` tries again and reports that."""
+        with suppress(NodeError):
+            if isinstance(self._asked, Swarm):
+                return self._asked.open().run.training.steps
+            options = {key: self._options[key] for key in _NODE_OPTIONS if key in self._options}
+            options.setdefault("state_dir", _identity_of(args.output_dir))
+            with join(self._asked or "", **options) as swarm:
+                return swarm.run.training.steps
+        return None
 
     def on_train_begin(
         self,

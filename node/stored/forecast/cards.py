@@ -8,7 +8,7 @@ in float32 are the same share of the peak without tensor cores.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 
@@ -63,9 +63,40 @@ CARDS: Final = (
     Card("A100", 40, 100, 1555),
     Card("H100", 80, 250, 2000),
 )
+LAPTOP_CARDS: Final = {
+    number: Card(f"RTX {number} Laptop", gigabytes, tflops, gb_s)
+    for number, gigabytes, tflops, gb_s in (
+        ("3050", 4, 4.5, 192),
+        ("3060", 6, 9, 336),
+        ("3070", 8, 12, 448),
+        ("3080", 8, 15, 448),
+        ("4050", 6, 8, 192),
+        ("4060", 8, 10, 256),
+        ("4070", 8, 14, 256),
+        ("4080", 12, 23, 432),
+        ("4090", 16, 29, 576),
+        ("5060", 8, 11, 384),
+        ("5070", 8, 14, 384),
+        ("5080", 16, 26, 896),
+        ("5090", 24, 32, 896),
+    )
+}
+"""Most are smaller chips than the desktop cards with their numbers."""
+_LAPTOP_SHARE: Final = 0.7
+"""Earlier laptops have the desktop card's chip, with less power."""
 
 
 def card_named(name: str) -> Card | None:
-    """Find a card by the name that its driver or a user gives it. A variant counts as its base."""
+    """Find a card by the name that its driver or a user gives it. Ti and Super count as their base."""
     words = re.findall(r"[A-Z0-9]+", re.sub("[GR]TX|TI|SUPER", " ", name.upper()))
-    return next((card for card in CARDS if card.key in words), None)
+    card = next((card for card in CARDS if card.key in words), None)
+    if not re.search("LAPTOP|MOBILE|MAX-?Q", name.upper()):
+        return card
+    if known := next(filter(None, map(LAPTOP_CARDS.get, words)), None):
+        return known
+    return card and replace(
+        card,
+        name=f"{card.name} Laptop",
+        tflops=_LAPTOP_SHARE * card.tflops,
+        float32_tflops=card.float32_tflops and _LAPTOP_SHARE * card.float32_tflops,
+    )

@@ -52,20 +52,25 @@ def sdpa(
     mask = attention_mask
     dropout = options.get("dropout", 0.0)
     is_causal = options.get("is_causal", getattr(module, "is_causal", True))
-    is_special = query.size(2) == 1 or not is_causal or options.get("position_bias") is not None
-    if is_special or (mask is None and has_fused_kernel(query, key, value, None, dropout)):
+    is_special = not is_causal or options.get("position_bias") is not None
+    if query.size(2) == 1 or (
+        mask is None and (is_special or has_fused_kernel(query, key, value, None, dropout))
+    ):
         return sdpa_attention_forward(module, query, key, value, mask, **options)[0], None
 
     # The only fused kernel of older GPUs, and for float32, cannot share keys between heads.
     groups = query.size(1) // key.size(1)
-    inputs = (query, repeat_kv(key, groups), repeat_kv(value, groups), mask)
-    ungrouped: Any = SimpleNamespace(is_causal=True)
+    key, value = repeat_kv(key, groups), repeat_kv(value, groups)
+    if groups > 1:  # it misreads the mask if the heads are views of one (pytorch issue 191937)
+        key, value = key.contiguous(), value.contiguous()
+    inputs = (query, key, value, mask)
+    ungrouped: Any = SimpleNamespace(is_causal=is_causal)
 
     def kernel(query: Tensor, key: Tensor, value: Tensor, mask: Tensor | None) -> Tensor:
         output: Tensor = sdpa_attention_forward(ungrouped, query, key, value, mask, **options)[0]
         return output.transpose(1, 2)
 
-    if has_fused_kernel(*inputs, dropout):
+    if is_special or has_fused_kernel(*inputs, dropout):
         return kernel(*inputs).transpose(1, 2), None
     return in_blocks(kernel, *inputs, has_dropout=bool(dropout)).transpose(1, 2).contiguous(), None
 

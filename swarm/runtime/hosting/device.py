@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Final
 
 import torch
@@ -26,6 +27,10 @@ ACCELERATOR = "cuda"
 """The torch device type that `--device cuda` and `auto` select. Its module has the API of `torch.cuda`."""
 METAL = "mps"
 """The torch device type that `--device mps` selects. It shares the host's memory and has no float64."""
+PAGING_DRIVER = Path("/dev/dxg")
+"""WSL 2's. It moves excess GPU memory to the host, where other drivers raise an error."""
+_PAGING_MARGIN_BYTES: Final = 256 << 20
+"""For what CUDA's libraries allocate without torch."""
 _BFLOAT16_CAPABILITY: Final = 8
 """Older GPUs only emulate bfloat16, which is slower than float32."""
 _FLOAT16_CAPABILITY: Final = 7
@@ -140,6 +145,7 @@ def check_device(device: str) -> float:
     try:
         if not _is_metal(device):
             _backend().set_device(device)
+            _unreserved_bytes(device)
             # An H100 prefers it, but it builds a plan for each new shape, and ours keep changing.
             torch.backends.cuda.enable_cudnn_sdp(False)
         actual = _trial(torch.device(device))
@@ -171,9 +177,20 @@ def usable_bytes(device: str) -> int:
     try:
         backend.set_device(device)  # or this thread could open the first GPU as well
         backend.current_stream(device).query()  # reports a fault, and does not wait
-        return int(backend.mem_get_info(device)[0] + backend.memory_reserved(device))
+        return _unreserved_bytes(device) + int(backend.memory_reserved(device))
     except RuntimeError as failure:
         raise _unusable(device, failure) from failure
+
+
+def _unreserved_bytes(device: str | torch.device) -> int:
+    """Return how much more torch may take. If the driver would page, make torch enforce that."""
+    backend = _backend()
+    free, total = backend.mem_get_info(device)
+    if PAGING_DRIVER.exists():
+        free = max(0, free - _PAGING_MARGIN_BYTES)
+        share = (free + backend.memory_reserved(device)) / total
+        backend.set_per_process_memory_fraction(min(1.0, share), device)
+    return int(free)
 
 
 def _unusable(device: str, failure: RuntimeError) -> DeviceError:
@@ -230,7 +247,7 @@ def free_bytes(device: str | torch.device) -> int:
         return available_memory_bytes()
     backend = _backend()
     cached = backend.memory_reserved(device) - backend.memory_allocated(device)
-    return int(backend.mem_get_info(device)[0] + cached)
+    return _unreserved_bytes(device) + int(cached)
 
 
 def peak_bytes(device: str) -> int:

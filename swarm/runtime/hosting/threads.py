@@ -1,4 +1,4 @@
-"""Imports torch with a thread limit. Call it before anything else imports torch."""
+"""Imports torch with our settings. Call it before anything else imports torch."""
 
 from __future__ import annotations
 
@@ -8,9 +8,18 @@ import os
 def load_torch(threads: int) -> None:
     """Import torch (2 to 3 s the first time) and let it use `threads` cores from the calling thread."""
     disable_spinning()
+    disable_native_jit()
     import torch
 
     torch.set_num_threads(threads)
+
+
+def disable_native_jit() -> None:
+    """Before torch is imported, keep it from sending ordinary GPU operations to Triton.
+
+    Triton needs a C compiler, and those operations have no fallback (pytorch issue 196977).
+    """
+    os.environ.setdefault("TORCH_DISABLE_NATIVE_JIT", "1")
 
 
 def disable_spinning() -> None:

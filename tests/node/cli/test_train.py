@@ -140,7 +140,7 @@ def test_suggestions_fit_and_agree_with_the_table_of_models():
 
 def test_the_readme_installs_all_that_a_run_can_need():
     readme = (REPOSITORY / "README.md").read_text()
-    extras, from_url = re.findall(r'pip install "(?:\.|murmura)\[(.*?)\]', readme)
+    extras, from_url = re.findall(r'pip install \S+ "(?:\.|murmura)\[(.*?)\]', readme)
     assert extras == from_url
     kind = HuggingFaceKind(SimpleNamespace(lora=True, base_bits=4))
     assert set(kind.packages(holds_weights=True).values()) == set(extras.split(","))

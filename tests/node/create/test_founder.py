@@ -13,7 +13,7 @@ from murmura.node.commands.create.founder import FounderMachine
 from murmura.node.machine.host import gpu_memory
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.forecast import memory
-from murmura.node.stored.forecast.cards import CARDS
+from murmura.node.stored.forecast.cards import CARDS, card_named
 from testkit.catalogue.plans import JOBS, plan
 
 
@@ -54,10 +54,21 @@ def test_the_speed_of_an_unknown_card_is_called_assumed(machine):
         (" 4090 ", "RTX 4090"),
         ("NVIDIA A100-SXM4-80GB", "A100"),
         ("NVIDIA A10", "A10"),
+        ("NVIDIA GeForce RTX 4090 Laptop GPU", "RTX 4090 Laptop"),
+        ("4050 mobile", "RTX 4050 Laptop"),
+        ("GeForce RTX 2070 with Max-Q Design", "RTX 2070 Laptop"),
     ],
 )
 def test_cards_as_people_and_drivers_name_them(typed, name):
     assert CardName()(typed) == name
+
+
+def test_a_laptop_gpu_is_slower_than_the_card_with_its_number():
+    for card in CARDS:
+        laptop = card_named(f"{card.name} Laptop GPU")
+        assert laptop.tflops < card.tflops
+        assert laptop.gigabytes <= card.gigabytes
+        assert card_named(laptop.name) == laptop
 
 
 @given(st.text() | st.text("RTXA 4090,-"))

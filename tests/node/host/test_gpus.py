@@ -1,5 +1,7 @@
 """Finding GPUs without torch, and the remedy for one that torch cannot use."""
 
+import re
+
 import pytest
 import torch
 
@@ -59,6 +61,8 @@ def test_the_drivers_files_stand_in_for_its_program(tmp_path, monkeypatch):
 
 def test_the_builds_are_those_of_the_tested_torch():
     assert f"\ntorch=={TORCH}\n" in (REPOSITORY / "constraints.txt").read_text()
+    installs = re.findall(r"pip install (torch\S*|\")", (REPOSITORY / "README.md").read_text())
+    assert set(installs) == {f"torch=={TORCH}"}
     if torch.__version__.partition("+")[0] != TORCH:
         pytest.skip("another release of torch has other builds")
     for name, (_, supported) in CUDA_BUILDS.items():

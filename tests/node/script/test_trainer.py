@@ -113,6 +113,31 @@ def test_a_trainer_continues_the_schedule_of_the_run(tmp_path: Path) -> None:
     play(tmp_path, run_of(model, murmura.DiLoCo(), STEPS), body)
 
 
+@pytest.mark.parametrize("length", [{"max_steps": 2}, {"max_steps": -1, "num_train_epochs": 0.004}])
+def test_a_joining_trainer_takes_the_length_of_the_run(tmp_path, caplog, length):
+    model = llama(1)
+
+    def body(swarm):
+        callback = murmura.TrainerCallback(swarm)
+        (ours := trainer(model, callback, tmp_path / "t", **length)).train()
+        assert (ours.state.global_step, callback.attached.finished) == (6, True)
+
+    play(tmp_path, run_of(model, murmura.DiLoCo(), 6), body)
+    assert "final model" not in caplog.text
+
+
+def test_a_trainer_that_stops_early_says_that_its_model_is_unfinished(tmp_path, caplog):
+    model = llama(1)
+
+    def body(swarm):
+        ours = trainer(model, transformers.TrainerCallback(), tmp_path / "t", max_steps=2)
+        ours.add_callback(murmura.TrainerCallback(swarm))
+        ours.train()
+
+    play(tmp_path, run_of(model, murmura.DiLoCo(), 6), body)
+    assert "leaving at step 2 of 6" in caplog.text
+
+
 @pytest.mark.process
 def test_a_trainer_starts_and_resumes_a_shared_budget(tmp_path: Path) -> None:
     for checkpoint, steps in ((None, STEPS), (str(tmp_path / "checkpoint-10"), STEPS - 10)):

@@ -13,6 +13,9 @@ spec:
       containers:
         - name: murmura
           env:
+            # With `auto`, a pod that finds no driver would train on its CPU.
+            - name: MURMURA_DEVICE
+              value: cuda
             - name: CUDA_CACHE_PATH
               value: /tmp/cuda
           resources:
