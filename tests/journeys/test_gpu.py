@@ -1,6 +1,7 @@
 """docs/performance.md, with CPU processes in place of GPUs, and the TRL examples."""
 
 import json
+import re
 import shutil
 import subprocess
 
@@ -95,8 +96,8 @@ def answer_loss(base, answer, adapter=None):
     return model(x["input_ids"], labels=x["input_ids"]).loss.item()
 
 
-def train_with_trl(machines, isolated, steps, file, row, options):
-    """The founder has two ranks."""
+def train_with_trl(machines, isolated, steps, file, row, options, length):
+    """The founder has two ranks, and alone is told the length of the run."""
     pytest.importorskip("trl")
     save, start, join = steps
     for machine in machines:
@@ -105,7 +106,7 @@ def train_with_trl(machines, isolated, steps, file, row, options):
         (machine.home / file).write_text("".join(rows))
         machine.run(save)
     start = start.replace("python", "python -m torch.distributed.run --nproc-per-node 2")
-    first = machines[0].start(isolated + start + options + LOCAL)
+    first = machines[0].start(f"{isolated}{start}{options} --steps {length}{LOCAL}")
     second = machines[1].start(isolated + join + options + LOCAL, first.invite())
     assert [first.wait(), second.wait()] == [0, 0]
     assert len(adapters_of(machines)) == 1
@@ -115,17 +116,38 @@ def train_with_trl(machines, isolated, steps, file, row, options):
 def test_dpo_peers_end_with_one_adapter_that_prefers_the_chosen_answer(machines, isolated):
     steps = commands("docs/own-loop.md", "Preferences and rewards")[:3]
     row = {"chosen": "the apples are ripe", "rejected": "geese fly south"}
-    options = " --steps 20 --rate 1e-2"
-    base, adapter, _ = train_with_trl(machines, isolated, steps, "pairs.jsonl", row, options)
+    options = " --rate 1e-2"
+    base, adapter, _ = train_with_trl(machines, isolated, steps, "pairs.jsonl", row, options, 20)
     gains = {
         k: answer_loss(base, text) - answer_loss(base, text, adapter) for k, text in row.items()
     }
     assert gains["chosen"] > gains["rejected"] + 0.01
 
 
-def test_grpo_peers_end_with_one_adapter_that_rewards_have_moved(machines, isolated):
+def share_of_sevens(base, adapter=None):
+    """Return the share of sampled answers whose last number is 7."""
+    from peft import PeftModel
+    from transformers import AutoModelForCausalLM, AutoTokenizer
+
+    tokenizer, model = (
+        AutoTokenizer.from_pretrained(base),
+        AutoModelForCausalLM.from_pretrained(base),
+    )
+    model = PeftModel.from_pretrained(model, adapter) if adapter else model
+    turns = [{"role": "user", "content": "Hello 99"}]
+    x = tokenizer.apply_chat_template(turns, add_generation_prompt=True, return_tensors="pt")
+    torch.manual_seed(0)
+    rows = model.generate(**x, do_sample=True, top_k=0, max_new_tokens=8, num_return_sequences=500)
+    texts = tokenizer.batch_decode(rows[:, x["input_ids"].size(1) :], skip_special_tokens=True)
+    return sum(re.findall(r"\d+", text)[-1:] == ["7"] for text in texts) / len(texts)
+
+
+def test_grpo_peers_end_with_one_adapter_that_is_right_more_often(machines, isolated):
     steps = commands("docs/own-loop.md", "Preferences and rewards")[3:]
-    row, options = {"answer": "the apples are ripe"}, " --steps 10 --tokens 8 --rate 1e-2"
-    base, adapter, text = train_with_trl(machines, isolated, steps, "prompts.jsonl", row, options)
-    assert "'reward'" in text
-    assert answer_loss(base, row["answer"], adapter) != answer_loss(base, row["answer"])
+    row, options = {"answer": 7}, " --tokens 8 --batch 32 --rate 1e-2"
+    base, adapter, text = train_with_trl(
+        machines, isolated, steps, "prompts.jsonl", row, options, 120
+    )
+    assert "held-out reward" in text
+    assert "final model" not in text
+    assert share_of_sevens(base, adapter) > share_of_sevens(base) + 0.08

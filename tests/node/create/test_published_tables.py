@@ -336,6 +336,14 @@ def test_the_columns_of_a_table_without_text_are_its_inputs(tmp_path):
     assert (("size", "colour"), "class") in commands(refusal(path))
 
 
+@pytest.mark.parametrize("answer", ["answer", "label"])
+def test_a_column_without_which_the_answer_is_open_is_an_input(tmp_path, answer):
+    def row(n, rng):
+        return {"shop": "xyz"[n % 3], "question": sentence(n // 3), answer: "abc"[n % 3]}
+
+    assert commands(refusal(table_of(tmp_path, row)))[0] == (("shop", "question"), answer)
+
+
 @pytest.mark.parametrize("name", ["department", "domain", "source"])
 def test_the_answer_that_the_text_predicts_comes_first(tmp_path, name):
     def row(n, rng):

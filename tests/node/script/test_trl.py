@@ -1,5 +1,6 @@
 """What TRL's trainers need beyond `Trainer`. `tests/journeys/test_gpu.py` runs the examples."""
 
+import runpy
 import threading
 from types import SimpleNamespace
 
@@ -10,6 +11,7 @@ import murmura
 from murmura.node.commands.script.attachable import trained_by
 from murmura.node.commands.script.optimizer import attached_run
 from murmura.node.errors import ConfigError
+from testkit.node.processes import REPOSITORY
 from testkit.node.script.attaching import TOGETHER, make_model, run_of, train
 from testkit.node.script.scripts import play
 
@@ -101,3 +103,15 @@ def test_dpo_trainers_with_unseeded_adapters_train_together(tmp_path):
     spec = trained_by(torch.optim.SGD(model.parameters()), model, statistics=False).spec
     ends = play(tmp_path, attached_run("dpo", spec, TOGETHER, steps=8), *map(script, trainers))
     torch.testing.assert_close(*ends, rtol=0, atol=0)
+
+
+@pytest.mark.slow
+def test_the_reward_of_the_grpo_example_is_for_the_right_answer():
+    pytest.importorskip("trl")
+    is_right = runpy.run_path(str(REPOSITORY / "examples/grpo.py"))["is_right"]
+    for answer, right, wrong in (
+        ("42", ["42", "The answer is 42.", "40+2 = 42.0"], ["43", "142", "-42", "42 or 7", ""]),
+        ("1200", ["1,200 pens"], ["200"]),
+        ("New York", ["It is new york!"], ["York", "New York or Rome"]),
+    ):
+        assert [text for text in (*right, *wrong) if is_right(text, answer)] == right

@@ -10,7 +10,7 @@ from murmura.protocols.run.data import ColumnsSpec
 from murmura.swarm.inputs.data.examples.layout import Layout, Layouts, key_of
 from murmura.swarm.inputs.data.examples.messages import transcript_in
 from murmura.swarm.inputs.data.tasks import names
-from murmura.swarm.inputs.data.tasks.prediction import evidence, gives_away
+from murmura.swarm.inputs.data.tasks.prediction import determines, evidence, gives_away
 from murmura.swarm.inputs.data.tasks.profile import (
     FEW,
     MOST,
@@ -111,7 +111,7 @@ def _completed(layout: Layout, columns: Sequence[Column], choices: tuple[str, ..
     if layout.preference:  # further columns usually say how the answers were made and judged
         spare = [column for column in spare if column.is_prose and not column.is_categorical]
     answer = next((column for column in columns if column.name == layout.answer), None)
-    revealing = _revealing(spare, answer) if answer else []
+    revealing = _revealing(spare, answer) if answer and determines(asked, answer) else []
     spare = [column for column in spare if column not in revealing]
     prompt = (*_names(context), *layout.prompt)
     usual = ColumnsSpec(prompt=prompt, answer=layout.answer, choices=choices)
@@ -248,9 +248,9 @@ def _with_spare(
     spare = [c for c in _informative(columns) if c not in inputs and not c.follows_from(target)]
     rivals = [c for c in spare if c.is_named(*names.TARGETS, names.PERHAPS_LABEL)]
     further = [column for column in spare if column not in rivals]
-    # In a table without any text, the columns that predict the answer are its inputs.
+    # If no text settles the answer, the columns that predict it are inputs.
     has_text = any(column.is_prose or column.is_named(names.INPUT) for column in inputs)
-    revealing = _revealing(further, target) if has_text else []
+    revealing = _revealing(further, target) if has_text and determines(inputs, target) else []
     proposals = [replace(certain, answer=rival.name) for rival in rivals]
     if further := [column for column in further if column not in revealing]:
         prompt = sorted([*inputs, *_additions(further)], key=columns.index)

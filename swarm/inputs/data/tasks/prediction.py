@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from murmura.swarm.inputs.data.examples.row import is_number
-from murmura.swarm.inputs.data.tasks.profile import Column
+from murmura.swarm.inputs.data.tasks.profile import MOST, Column
 
 _GIVES_AWAY: Final = 0.15
 """A column that is filled in half of the rows of the commonest of three labels reaches 0.2."""
@@ -30,6 +30,14 @@ def gives_away(column: Column, answer: Column) -> bool:
     forward = _agreement([[each] for each in ours], theirs)
     backward = _agreement([[each] for each in theirs], ours)
     return max(forward, backward) >= _GIVES_AWAY
+
+
+def determines(inputs: Sequence[Column], answer: Column) -> bool:
+    """Tell whether rows with the same inputs nearly always have the same answer."""
+    first: dict[tuple[str, ...], str] = {}
+    rows = zip(answer.texts, *(column.texts for column in inputs), strict=True)
+    same = sum(first.setdefault(tuple(given), text) == text for text, *given in rows)
+    return same >= MOST * len(answer.texts)
 
 
 def evidence(texts: Sequence[Column], answer: Column) -> float:
