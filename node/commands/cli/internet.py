@@ -39,7 +39,8 @@ def _needs_reply(invite: Invite) -> bool:
         return False
     ways = (each for each in invite.addresses if is_open(each) and not address_problem(each))
     places = [(address.split("/")[2], port_of(address) or 0) for address in ways]
-    return not (places and trio.run(any_answers, places))
+    is_answered: bool = trio.run(any_answers, places)
+    return not is_answered
 
 
 def _settled(effective: EffectiveSettings, question: str) -> EffectiveSettings:

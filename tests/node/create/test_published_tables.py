@@ -339,7 +339,7 @@ def test_the_columns_of_a_table_without_text_are_its_inputs(tmp_path):
 @pytest.mark.parametrize("answer", ["answer", "label"])
 def test_a_column_without_which_the_answer_is_open_is_an_input(tmp_path, answer):
     def row(n, rng):
-        return {"shop": "xyz"[n % 3], "question": sentence(n // 3), answer: "abc"[n % 3]}
+        return {"shop": "uvwxyz"[n % 6], "question": sentence(n // 3), answer: "abc"[n % 3]}
 
     assert commands(refusal(table_of(tmp_path, row)))[0] == (("shop", "question"), answer)
 

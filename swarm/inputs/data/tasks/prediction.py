@@ -36,7 +36,7 @@ def determines(inputs: Sequence[Column], answer: Column) -> bool:
     """Tell whether rows with the same inputs nearly always have the same answer."""
     first: dict[tuple[str, ...], str] = {}
     rows = zip(answer.texts, *(column.texts for column in inputs), strict=True)
-    same = sum(first.setdefault(tuple(given), text) == text for text, *given in rows)
+    same: int = sum(first.setdefault(tuple(given), text) == text for text, *given in rows)
     return same >= MOST * len(answer.texts)
 
 
