@@ -44,6 +44,7 @@ def survey_examples(
     limits = model.limits if model else Limits(conversation=0, text=choices.context or CONTEXT)
     has_weights = model is not None and model.has_weights
     options, kind = _located(place, choices, say, meter, has_weights=has_weights)
+    may_be_facts = has_weights and kind.may_be_facts and not choices.validation
     report = DatasetReport()
     try:
         found = survey(
@@ -53,7 +54,7 @@ def survey_examples(
             report,
             held_out=choices.validation,
             chat_template=choices.chat_template and kind is not TaskKind.CONTINUATIONS,
-            teach=choices.teach or (None if has_weights and not choices.validation else "skill"),
+            teach=choices.teach or (None if may_be_facts else "skill"),
         )
     except OSError as error:
         raise ConfigError(
