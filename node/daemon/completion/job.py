@@ -225,20 +225,24 @@ class Job:
             if self.export is not None:
                 training = await training_of(participation)
                 training.expect_result(self.export)
-                training.before_score = partial(self._save, training, completion, has_queue)
+                training.before_score = partial(self._save, participation, completion, has_queue)
             await completion.wait(partial(self._collect, participation))
             is_complete = not has_queue()
             nursery.cancel_scope.cancel()
         return is_complete
 
     async def _save(
-        self, training: TrainingService, completion: Completion, has_queue: Callable[[], bool]
+        self, participation: Participation, completion: Completion, has_queue: Callable[[], bool]
     ) -> None:
         """Give the user the model before its score. `_collect` repeats an attempt that fails."""
         if self.export is None or has_queue() or not await completion.is_settled():
             return
+        training = await training_of(participation)
         try:
             if await training.collect_unscored(self.export):
+                participation.saved = Saved(
+                    path=self.export, steps=participation.run.training.steps
+                )
                 self._is_saved = True
                 self.on_saved(self.export)
         except NodeError as error:

@@ -55,7 +55,7 @@ class CollectedModel:
             base = str(read_json(self.path / ADAPTER_CONFIG).get("base_model_name_or_path") or "")
         except DataError:
             return False
-        has_moved = Path(base).is_absolute() and base != self.run.model.folder
+        has_moved = Path(base).is_absolute() and Path(base) != Path(self.run.model.folder).resolve()
         is_wanted = self.has_format_of(path, options) and not os.path.lexists(path)
         return is_wanted and bool(base) and not has_moved
 

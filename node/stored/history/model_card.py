@@ -15,7 +15,7 @@ from murmura.node.stored.history.contributions import unit_of
 from murmura.node.stored.run.snapshot import is_snapshot
 from murmura.protocols.answers import Answers, answers_text
 from murmura.protocols.contributions.report import Entry, summarize
-from murmura.protocols.run import ExamplesSpec, RunSpec, ShardsSpec
+from murmura.protocols.run import RunSpec
 from murmura.protocols.run.lineage import hyperparameters
 from murmura.protocols.run.model import Ancestor
 from murmura.protocols.schema import encode
@@ -65,7 +65,7 @@ def write_credits(
         if path.is_dir():
             facts |= model_kind(run.model).provenance()
             facts |= {"hyperparameters": hyperparameters(run), "lineage": run.model.lineage}
-            facts |= {"size": list(_size_lines(run)), "validation_loss": validation_loss}
+            facts |= {"size": " ".join(_size_sentences(run, validation_loss))}
             _write_card(path, facts)
             if (path / ADAPTER_CONFIG).exists():
                 return list(_adapter_warnings(facts))
@@ -77,15 +77,17 @@ def write_credits(
     return []
 
 
-def _size_lines(run: RunSpec) -> Iterator[str]:
+def _size_sentences(run: RunSpec, validation_loss: float | None) -> Iterator[str]:
     """Only data on the Hub is named, because a card may be published."""
     if model := run.model.transformer:
         yield f"The model has {model.parameters:,} parameters."
-    match run.data:
-        case ShardsSpec(hub=name, training_tokens=tokens) if name:
-            yield f"Its data is {_literal(name)}, with about {tokens:,} tokens."
-        case ShardsSpec(training_tokens=tokens) | ExamplesSpec(training_tokens=tokens) if tokens:
-            yield f"Its data has about {tokens:,} tokens."
+    if run.data.hub:
+        yield f"Its data is {_literal(run.data.hub)}."
+    _, tokens = run.data.pass_size(run.model.context)
+    if tokens:
+        yield f"The training data has about {tokens:,} tokens."
+    if validation_loss is not None:
+        yield f"The validation loss is {validation_loss:.3f}."
 
 
 def _adapter_warnings(facts: Mapping[str, Any]) -> Iterator[str]:
@@ -147,9 +149,7 @@ def _lines(facts: Mapping[str, Any]) -> Iterator[str]:
     )
     if "from_scratch" in facts:
         yield "It was trained from scratch."
-    yield from facts["size"]
-    if (loss := facts["validation_loss"]) is not None:
-        yield f"Its validation loss is {loss:.3f}."
+    yield f"\n{facts['size']}"
     if "base_sha256" in facts:
         base = _literal(facts["base_name"]) if facts["base_name"] else "received from peers"
         if revision := facts.get("base_revision"):

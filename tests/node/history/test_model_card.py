@@ -84,9 +84,11 @@ def test_the_base_model_is_named_without_its_path(tmp_path, folder, hub_name, na
 def test_a_model_from_scratch_has_no_base_model(tmp_path):
     folder = tmp_path / "models--acme--tiny/snapshots/1"
     folder.mkdir(parents=True)
+    (folder / "config.json").write_text("{}")
     sizes = {"parameters": 9999, "layers": 4, "width": 8, "vocabulary": 8}
     model = HuggingFaceSpec(kind="huggingface", sha256="f" * 64, folder=str(folder), **sizes)
-    assert write_credits(tmp_path, replace(RUN, model=model), 5, ()) == []
+    assert write_credits(tmp_path, replace(RUN, model=model), 5, (), validation_loss=1.5) == []
     card = (tmp_path / "README.md").read_text()
+    assert "The model has 9,999 parameters. The validation loss is 1.500." in card
     assert "trained from scratch" in card
     assert "acme/tiny" not in card
