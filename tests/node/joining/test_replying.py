@@ -17,8 +17,17 @@ def test_a_connection_between_two_turns_makes_a_code_unnecessary(has_had_peer, o
     async def nobody():
         return []
 
+    async def refresh():
+        host.addresses = lambda: current
+
+    current = ["/ip4/192.0.2.1/tcp/4001"]
     host = SimpleNamespace(addresses=lambda: ["/ip4/192.168.1.10/tcp/4001"], peers=nobody)
-    machine = SimpleNamespace(host=host, peer_id=None, pausing=SimpleNamespace(is_resting=False))
+    machine = SimpleNamespace(
+        host=host,
+        network=SimpleNamespace(refresh_addresses=refresh),
+        peer_id=None,
+        pausing=SimpleNamespace(is_resting=False),
+    )
     membership = SimpleNamespace(
         addresses=["inviter"], targets=lambda _: (), followers=(), first=False
     )
@@ -33,4 +42,4 @@ def test_a_connection_between_two_turns_makes_a_code_unnecessary(has_had_peer, o
                     was_connected.set()
 
     trio.run(wait, clock=MockClock(autojump_threshold=0))
-    assert len(advice) == offers
+    assert [addresses for _, addresses, _ in advice] == [current] * offers
