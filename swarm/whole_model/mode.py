@@ -206,6 +206,8 @@ class WholeModelMode(Generic[ModelT, PeerT]):
                 self._claim()
                 self._tell_contacts()
                 self._local.score.wanted &= self._local.has_data
+                if learner := self._local.learner:
+                    learner.defers_last_sample = self._local.score.wanted
                 nursery.start_soon(self._local.score.run, self._score_answers)
                 task_status.started()
                 while not (self._step or self._context.has_begun()):  # members may still gather
@@ -367,6 +369,9 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         model = self._model
         if peer is None or model is None:
             return None
+        learner, evaluation = self._local.learner, self._local.evaluation
+        if learner and evaluation and evaluation.sample is None:
+            self._evaluated(await peer.on_model(learner.with_samples, evaluation))
         steps = self._run.training.steps - self._loaded_step
         training_s = whole_run_seconds(self._run, model.training_seconds, steps)
         answers: Answers | None = await peer.on_model(

@@ -125,6 +125,7 @@ def test_the_model_is_saved_before_its_score(monkeypatch, is_interrupted):
         await world.until(lambda: owner.daemon and "Its score follows" in owner.daemon.stdout)
         assert exported_step(path, owner.run) == owner.run.training.steps
         assert "## Answers" not in card.read_text()
+        assert owner.mode.detail()["sample"]["step"] < owner.run.training.steps
         saved, written = weights.read_bytes(), weights.stat().st_mtime_ns
         if is_interrupted:
             await owner.stop()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -87,23 +88,28 @@ def _costs(run: RunSpec, state: RunState, config: NodeConfig, storage: Storage) 
         if storage.download_bytes_max > storage.download_bytes:
             size += f" to {size_text(storage.download_bytes_max)},"
         needs.append(f"Download: {size} and the data.")
-    disk = max(storage.download_bytes or 0, storage.download_bytes_max)
-    if storage.checkpoint_bytes and (model := run.model.transformer):
-        disk += DiskUse.of(run, model, config.checkpoints_kept).state_bytes
-    if disk:
-        needs.append(f"Disk: about {size_text(disk)}.")
-    if needs:
-        yield " ".join(needs)
     info = info_of(run.mode)
+    seconds = math.inf
+    forecast = []
     if info.estimate and run.model.transformer:
         nodes = max(state.trainers + 1, info.nodes_to_start(run))
         hardware = measured_node(config, run.model.transformer.width)
         found = estimate(run, hardware, nodes)
         seconds = job_seconds(run, found.seconds, found.active_nodes or nodes, hardware)
-        yield f"Time: about {duration(seconds)} in all, on {nodes} machines like this one."
+        forecast.append(
+            f"Time: about {duration(seconds)} in all, on {nodes} machines like this one."
+        )
         if config.train:
-            yield f"Role: {_role(run, state, hardware)}."
-        yield f"Traffic: {traffic_summary(run, hardware, nodes)}."
+            forecast.append(f"Role: {_role(run, state, hardware)}.")
+        forecast.append(f"Traffic: {traffic_summary(run, hardware, nodes)}.")
+    disk = max(storage.download_bytes or 0, storage.download_bytes_max)
+    if storage.checkpoint_bytes and (model := run.model.transformer):
+        disk += DiskUse.of(run, model, config.checkpoints_kept, seconds=seconds).state_bytes
+    if disk:
+        needs.append(f"Disk: about {size_text(disk)}.")
+    if needs:
+        yield " ".join(needs)
+    yield from forecast
     if run.has_own_data and config.train:
         yield f"Your data stays here, but {info.sends} can reveal its content."
 

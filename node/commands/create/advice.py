@@ -11,7 +11,7 @@ from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.drafting import default_rate
 from murmura.node.commands.create.faster_mode import faster_mode_warning
 from murmura.node.commands.create.findings import Dataset, Findings
-from murmura.node.commands.create.job_time import duration_advice, whole_job_seconds
+from murmura.node.commands.create.job_time import duration_advice, timed_hardware, whole_job_seconds
 from murmura.node.commands.create.length import describe_passes
 from murmura.node.commands.create.members import efficiency_advice
 from murmura.node.commands.create.rehearsal import rehearsal_advice
@@ -119,7 +119,7 @@ def _disk_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[No
         return
     mapped = mapped_bytes(run, found.machine.memory)
     nodes = info_of(run.mode).nodes_to_start(run) if info_of(run.mode).estimate else 1
-    seconds = whole_job_seconds(run, choices.hardware(found.machine), nodes)
+    seconds = whole_job_seconds(run, timed_hardware(choices, found.machine, model.width), nodes)
     kept = found.machine.checkpoints_kept
     use = DiskUse.of(run, model, kept, mapped_bytes=mapped, seconds=seconds)
     yield Topic.DISK.summary(

@@ -129,7 +129,11 @@ def llama_of_size(parameters: int, *, tokens: int, stages: int = 0, experts: int
             f"with a vocabulary of {tokens:,} tokens, the smallest model has"
             f" {smallest[0].parameters:,} parameters",
             "raise `murmura new PATH --size N`"
-            + (", or train a smaller tokenizer with `--tokenizer new`" if is_large else ""),
+            + (
+                ", or train a smaller tokenizer with `murmura new PATH --tokenizer new`"
+                if is_large
+                else ""
+            ),
         )
     usual = min((_grown(model, parameters) for model in fitting), key=_distortion)
     is_narrow = usual.width in _FINE_WIDTHS and usual.layers > 2 * max(_depths(usual.width, layers))

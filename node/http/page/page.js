@@ -71,7 +71,7 @@ function coloured(element, peer) {
 function showRoster({ roster: { unit, rows, outlook }, members: { own_id: own }, activity }) {
   const total = rows.reduce((sum, row) => sum + row.total, 0);
   byId("contributions-note").textContent = total
-    ? `Other members have recorded these ${unit}, except the unconfirmed ones, such as those trained alone.`
+    ? `Unconfirmed ${unit} were seen by no other member, as when a node trains alone.`
     : activity.idle_reason ? "This node learns of the members' work once it trains." : "No work has been accepted yet.";
   byId("contributions").hidden = !total;
   byId("speed-title").textContent = `${capitalized(unit)}/s`;
@@ -292,7 +292,7 @@ function showFailure(error) {
   const mayReturn = isUnreachable(error) && performance.now() - answeredMs < PATIENCE_MS;
   byId("state").textContent = mayReturn ? "reconnecting" : isUnreachable(error) ? "not responding" : "refused";
   byId("state").className = mayReturn ? "badge idle" : "badge bad";
-  byId("reason").replaceChildren();
+  byId("reason").textContent = mayReturn ? "a pause or a new setting restarts the node" : "";
   if (!mayReturn) showMessages("problems", [isUnreachable(error) ? "the node is not responding; this data is out of date" : error.message]);
   return mayReturn ? STATUS_MS / 2 : SLOW_MS;
 }

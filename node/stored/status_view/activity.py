@@ -176,8 +176,9 @@ def _reason(report: NodeStatus) -> str:
         return reason
     if not needs_resume:
         return f"{reason}; resumes after that"
-    remedy = "the button Resume" if report.get("has_controls") else "`murmura resume`"
-    return f"{reason}; {remedy} ends the pause"
+    if report.get("has_controls"):
+        return f"{reason}, until you press Resume"
+    return f"{reason}; `murmura resume` ends the pause"
 
 
 def _idle(report: NodeStatus, reason: str) -> str:

@@ -125,7 +125,7 @@ def tiles_of(figures: ProgressFigures, activity: ActivityView, roster: Roster) -
     yield Tile("step", f"{step} of {figures.steps:,}" if step and figures.steps else step)
     yield Tile("training loss", figure_text(figures.loss))
     validation = figure_text(figures.validation_loss)
-    since = "" if figures.validation_step is None else f" at {figures.validation_step:,}"
+    since = "" if figures.validation_step is None else f" at step {figures.validation_step:,}"
     yield Tile("validation loss", validation and validation + since)
     if rate and figures.tokens_per_sample:
         yield Tile("tokens/s", figure_text(rate * figures.tokens_per_sample))
@@ -136,7 +136,9 @@ def tiles_of(figures: ProgressFigures, activity: ActivityView, roster: Roster) -
     if activity.seconds_left is not None:
         yield Tile("time left", duration(activity.seconds_left))
     if figures.speedup is not None:
-        yield Tile("throughput", f"{figures.speedup:.1f}x", is_detail=figures.members == 1)
+        yield Tile(
+            "speed over this node alone", f"{figures.speedup:.1f}x", is_detail=figures.members == 1
+        )
     if figures.local_batch:
         yield Tile("local batch", figure_text(figures.local_batch), is_detail=True)
         yield Tile("round length", f"{figures.round_seconds:.1f} s", is_detail=True)

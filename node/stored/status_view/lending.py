@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from murmura.node.stored.status_view.facts import Fact
 from murmura.node.stored.status_view.sections import has_exited
-from murmura.protocols.shown import counted, listed, size_text
+from murmura.protocols.shown import counted, duration, listed, size_text
 from murmura.protocols.status.node import NodeStatus
 
 
@@ -24,7 +24,8 @@ def lending_facts(report: NodeStatus) -> Iterator[Fact]:
     network = report["network"]
     if network.get("sent_bytes"):
         sent, received = size_text(network["sent_bytes"]), size_text(network["received_bytes"])
-        yield Fact("traffic", f"{sent} sent and {received} received since startup")
+        uptime = duration(report["node"]["uptime_seconds"])  # a pause restarts the node
+        yield Fact("traffic", f"{sent} sent and {received} received in the last {uptime}")
     if "month_bytes" in pausing:
         used, most = size_text(pausing["month_bytes"]), size_text(pausing["month_bytes_max"])
         yield Fact("allowance", f"{used} of {most} used this month")

@@ -80,6 +80,8 @@ class Learner:
         self.adjust_gradient: Callable[[Tensor], None] = lambda gradient: None
         """Plug-in modes may set these two once, instead of passing a `Correction` to each step."""
         self._writing = Turns()
+        self.defers_last_sample = False
+        """The final evaluation leaves its sample to `with_samples`, so that the model is saved sooner."""
         optimizer = NoOptimizer if run.is_zeroth_order else run.optimizer
         module = with_streaming(run, task.build(seed), device, spare_bytes)
         self.hosted = HostedModule(module, optimizer, device=device)
@@ -295,9 +297,13 @@ class Learner:
           writes: a language model also generates a sample, unless it has done so recently.
         """
         found = self._validate()
-        if not writes:
-            return found
         last = self.trained >= self._run.training.steps
+        if not writes or (last and self.defers_last_sample):
+            return found
+        return self.with_samples(found, last=last)
+
+    def with_samples(self, found: Evaluation, last: bool = True) -> Evaluation:
+        """Add what the present model writes. Unless it is the `last`, that may not be due."""
         sample, taught = self._writing.take(self._write, last=last) or (None, None)
         return replace(found, sample=sample, taught_sample=taught)
 

@@ -19,7 +19,7 @@ def test_the_first_screen_says_how_training_goes_who_is_here_and_what_is_wrong()
         "training   no: no peer for 31 s",
         "loss       2.346",
         "members    attic, alone for 31 s, clock off by -0.7 s",
-        "traffic    1.5 GB sent and 900.0 MB received since startup",
+        "traffic    1.5 GB sent and 900.0 MB received in the last 15 min 2 s",
         "run        try abababab pipeline",
         "model      owner/tiny",
         "data       faq.csv",

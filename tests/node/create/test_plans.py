@@ -254,7 +254,8 @@ def test_only_a_run_that_can_wait_for_members_gets_a_failover(options, seconds, 
     assert said in screen(planned)
 
 
-def test_join_forecasts_the_disk_as_train_does():
+def test_join_forecasts_the_disk_as_train_does(monkeypatch):
+    monkeypatch.setattr(lending, "job_seconds", lambda *_: 30.0)  # as on that card
     planned = plan(FAQ, MACHINES["4090"])
     needs = next(
         lending._costs(planned.run, RunState(), NodeConfig(), Storage(0, checkpoint_bytes=1))

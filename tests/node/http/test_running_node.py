@@ -129,7 +129,7 @@ def test_a_pause_keeps_the_progress_and_says_why_and_until_when(page, owner, fol
     reached = until(lambda: owner.ask("status")["services"]["history"]["step"])
     press(page, "Pause")
     expect_text(page, "#state", "paused")
-    assert page.inner_text("#reason") == "at your request; the button Resume ends the pause"
+    assert page.inner_text("#reason") == "at your request, until you press Resume"
     assert int(tile(page, "step").split()[0].replace(",", "")) >= reached
     assert float(tile(page, "training loss")) > 0
     assert page.evaluate("document.activeElement.textContent") == "Resume"
@@ -178,7 +178,7 @@ def test_a_lender_joins_late_is_limited_and_stops(opened, page, owner, folder):
         expect_text(lenders, "#state", "training")
         until(lambda: node.ask("status")["services"]["presence"]["validation"])
         lenders.evaluate("turn(0)")
-        loss, at = tile(lenders, "validation loss").replace(",", "").split(" at ")
+        loss, at = tile(lenders, "validation loss").replace(",", "").split(" at step ")
         known = dict(owner.ask("history")["validation"]) | dict(node.ask("history")["validation"])
         assert int(at) > 0
         assert float(loss) == pytest.approx(known[int(at)], rel=1e-3)
