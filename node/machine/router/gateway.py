@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import re
 import socket
-import sys
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Address
@@ -13,10 +11,10 @@ from typing import Final, Protocol
 import trio
 
 from murmura.protocols.nat_pmp import PORT, Lease
+from murmura.swarm.runtime.system.routes import gateway_address
 
 LEASE_S: Final = 3600
 """How long the mapping of a node that has crashed remains."""
-_DEFAULT_ROUTE: Final = re.compile(r"(?m)^\S+\s+0{8}\s+(?!0{8})(\w{8})(?:\s+\w+){3}\s+(\d+)\s+0{8}")
 
 
 class RouterError(Exception):
@@ -47,22 +45,7 @@ class Gateway:
 async def default_gateway() -> Gateway | None:
     """Sends no packet."""
     with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
-        if address := await _default_route():
+        if address := await trio.to_thread.run_sync(gateway_address, abandon_on_cancel=True):
             probe.connect((address, PORT))
             return Gateway(address=address, own_address=probe.getsockname()[0])
     return None
-
-
-def gateway_in(routes: str) -> str:
-    """Read Linux's routing table. Of several default routes, the lowest metric wins."""
-    found = sorted(_DEFAULT_ROUTE.findall(routes), key=lambda route: int(route[1]))
-    return socket.inet_ntoa(int(found[0][0], 16).to_bytes(4, sys.byteorder)) if found else ""
-
-
-async def _default_route() -> str:
-    with suppress(FileNotFoundError):
-        return gateway_in(await trio.Path("/proc/net/route").read_text(errors="replace"))
-    command = ["/sbin/route", "-n", "get", "default"]  # macOS
-    done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False)
-    found = re.search(rb"gateway: (\d+(\.\d+){3})\s", done.stdout)
-    return found[1].decode() if found else ""

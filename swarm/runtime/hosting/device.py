@@ -145,7 +145,8 @@ def check_device(device: str) -> float:
     try:
         if not _is_metal(device):
             _backend().set_device(device)
-            _unreserved_bytes(device)
+            if PAGING_DRIVER.exists():
+                _unreserved_bytes(device)  # sets its limit
             # An H100 prefers it, but it builds a plan for each new shape, and ours keep changing.
             torch.backends.cuda.enable_cudnn_sdp(False)
         actual = _trial(torch.device(device))

@@ -12,9 +12,10 @@ from trio.testing import MockClock
 from murmura.node.machine import public_address
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.public_address import CHECK_S, PublicAddresses
-from murmura.node.machine.router.gateway import Gateway, PortTakenError, RouterError, gateway_in
+from murmura.node.machine.router.gateway import Gateway, PortTakenError, RouterError
 from murmura.node.machine.router.mapping import PortMapping
 from murmura.protocols.nat_pmp import Lease
+from murmura.swarm.runtime.system.routes import gateway_in
 
 INNER = 4001
 OPEN, QUIC = "/ip4/192.0.2.1/tcp/4001", "/ip4/192.0.2.1/udp/4001/quic-v1"
