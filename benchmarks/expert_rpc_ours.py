@@ -23,9 +23,9 @@ from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.moe.uid import ExpertUID, Grid
-from murmura.protocols.ports import DirectoryRecord
-from murmura.protocols.replies import Hello
 from murmura.protocols.run import SgdSpec
+from murmura.protocols.wire.ports import DirectoryRecord
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import Caller, Guard
 from murmura.swarm.runtime.calls.endpoints import Endpoints
 from murmura.swarm.runtime.calls.rates import UNLIMITED

@@ -15,10 +15,10 @@ from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.p2pd.host import P2pdHost
 from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.protocols.frames import PREFIX_BYTES, FrameKind, TensorSpec, encode_frame
-from murmura.protocols.handshake import protocol_of
 from murmura.protocols.ids import PeerID
-from murmura.protocols.replies import Hello
 from murmura.protocols.schema import encode
+from murmura.protocols.wire.handshake import protocol_of
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import Answer, Caller, Incoming, Service, WireTensor
 from murmura.swarm.runtime.calls.channel import allocate
 

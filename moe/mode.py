@@ -44,10 +44,10 @@ from murmura.protocols.moe.checks.accusations import WITNESSES
 from murmura.protocols.moe.layer_calls import LAYER_LIMITS
 from murmura.protocols.moe.settings import MoeSpec, grids_of, sizes_of
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.protocols.ports import DirectoryRecord
-from murmura.protocols.records import run_key
+from murmura.protocols.network.records import run_key
 from murmura.protocols.shown import counted
 from murmura.protocols.status.moe import MoeSection
+from murmura.protocols.wire.ports import DirectoryRecord
 from murmura.swarm.gossip.peer import GOSSIP
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.mode import (

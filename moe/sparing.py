@@ -17,11 +17,11 @@ import trio
 from murmura.moe.planning.final_record import FINAL_PART
 from murmura.moe.planning.info import MODE
 from murmura.moe.planning.timing import joiner_saves
-from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.settings import MoeSpec
-from murmura.protocols.records import run_key
+from murmura.protocols.network.records import run_key
 from murmura.protocols.schema import Natural, Range
+from murmura.protocols.wire.formats import plain
 from murmura.swarm.mode import RunContext
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming
 from murmura.swarm.runtime.calls.endpoints import Endpoint

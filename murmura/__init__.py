@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from murmura.node.stored.run_file.reading import read_run_file
     from murmura.protocols.collective.settings import CollectiveSpec as DiLoCo
     from murmura.protocols.gossip.settings import GossipSpec as Gossip
-    from murmura.protocols.invite import Invite
-    from murmura.protocols.invite import invite_from_text as read_invite
+    from murmura.protocols.network.invite import Invite
+    from murmura.protocols.network.invite import invite_from_text as read_invite
     from murmura.protocols.run import RunSpec
     from murmura.swarm.collective.methods import register_method
     from murmura.swarm.collective.methods.base import OuterMethod
@@ -76,7 +76,7 @@ _WHERE = {
     "BlockCodec": ("murmura.swarm.runtime.averaging.codecs", "BlockCodec"),
     "DiLoCo": ("murmura.protocols.collective.settings", "CollectiveSpec"),
     "Gossip": ("murmura.protocols.gossip.settings", "GossipSpec"),
-    "Invite": ("murmura.protocols.invite", "Invite"),
+    "Invite": ("murmura.protocols.network.invite", "Invite"),
     "NodeError": ("murmura.node.errors", "NodeError"),
     "Optimizer": ("murmura.node.commands.script.optimizer", "Optimizer"),
     "OuterMethod": ("murmura.swarm.collective.methods.base", "OuterMethod"),
@@ -89,7 +89,7 @@ _WHERE = {
     "experts_run": ("murmura.moe.script", "experts_run"),
     "join": ("murmura.node.commands.script.join", "join"),
     "load_model": ("murmura.node.commands.results.model_file", "open_model"),
-    "read_invite": ("murmura.protocols.invite", "invite_from_text"),
+    "read_invite": ("murmura.protocols.network.invite", "invite_from_text"),
     "read_run_file": ("murmura.node.stored.run_file.reading", "read_run_file"),
     "register_method": ("murmura.swarm.collective.methods", "register_method"),
     "script_run": ("murmura.node.commands.script.optimizer", "script_run"),

@@ -15,15 +15,15 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar, runtime_checkable
 
 import trio
 
-from murmura.protocols.answers import Answers
-from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
-from murmura.protocols.links import IsRelayed, nobody_is_relayed
-from murmura.protocols.model_standing import ModelStanding
-from murmura.protocols.ports import Directory, Host, Signer, VerifySignature
+from murmura.protocols.learning.answers import Answers
+from murmura.protocols.member.contributions.ledger import Ledger
+from murmura.protocols.models.model_standing import ModelStanding
 from murmura.protocols.run import RunSpec
 from murmura.protocols.status.mode import ProgressStatus
+from murmura.protocols.wire.links import IsRelayed, nobody_is_relayed
+from murmura.protocols.wire.ports import Directory, Host, Signer, VerifySignature
 from murmura.swarm.inputs.data.source import DataSource, LocalSource, RunData
 from murmura.swarm.inputs.files.giving import GivenFiles
 from murmura.swarm.mode_info import Forecast, NodeOptions

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
-from murmura.protocols.amendments.amendment import Access
-from murmura.protocols.contributions.ledger import Stepping
-from murmura.protocols.export_guard import ExportGuard
 from murmura.protocols.ids import PeerID
+from murmura.protocols.member.contributions.ledger import Stepping
+from murmura.protocols.models.export_guard import ExportGuard
+from murmura.protocols.owner.amendments.amendment import Access
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import ModelSettings
 from murmura.swarm.runtime.planning.estimates import Estimator, MemberSpeed
@@ -21,7 +21,7 @@ from murmura.swarm.runtime.planning.tables import ModeTable, Table
 from murmura.swarm.runtime.units import Unit
 
 if TYPE_CHECKING:
-    from murmura.protocols.model_records import ModelRecord
+    from murmura.protocols.models.model_records import ModelRecord
     from murmura.swarm.runtime.state.checkpoint import Checkpoint
     from murmura.swarm.runtime.state.inventory import StoredRun
 

@@ -19,7 +19,7 @@ from murmura.node.machine.p2pd.host import P2pdHost
 from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.protocols.averaging.settings import AveragingSpec
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.replies import Hello
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.collective.verification.verifier import Verifier
 from murmura.swarm.runtime.averaging.all_reduce import Averager, RoundAbortedError
 from murmura.swarm.runtime.calls import Caller, Guard

@@ -16,9 +16,9 @@ from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.p2pd.host import P2pdHost
 from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.ports import Stream, StreamClosedError
-from murmura.protocols.replies import Hello
 from murmura.protocols.run.public import RUN_SERVICE
+from murmura.protocols.wire.ports import Stream, StreamClosedError
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import Caller
 
 TAKE: Final = "/benchmark/take/1"

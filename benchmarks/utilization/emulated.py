@@ -22,7 +22,7 @@ from torch import Tensor
 
 from benchmarks.utilization.records import RECORDS, SAMPLE_S, Kind, Record
 from murmura.node.commands.cli import main
-from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.protocols.models.state_calls import STATE_SERVICE
 from murmura.swarm.collective.replay import REPLAY_SERVICE
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.runtime.calls import Caller

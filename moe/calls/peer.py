@@ -22,8 +22,8 @@ from murmura.protocols.moe.dispatch import Dispatch
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.moe.view import PrefixView
-from murmura.protocols.ports import Directory
 from murmura.protocols.run import OptimizerSpec, RunSpec
+from murmura.protocols.wire.ports import Directory
 from murmura.swarm.runtime.calls import Caller
 from murmura.swarm.runtime.calls.endpoints import Endpoint
 from murmura.swarm.runtime.hosting.compute import ComputeThread

@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from murmura.protocols.formats import EMPTY, Format, plain
 from murmura.protocols.frames import Limits
 from murmura.protocols.moe import messages
 from murmura.protocols.moe.checks.accusations import ACCUSATIONS_SERVICE, Accuse
 from murmura.protocols.moe.layer_calls import LAYER_LIMITS, LAYER_SERVICE, LayerCall, LayerReply
 from murmura.protocols.moe.result import messages as result_messages
 from murmura.protocols.schema import encode_for_peers
+from murmura.protocols.wire.formats import EMPTY, Format, plain
 from murmura.swarm.runtime.calls.rpc import Rpc
 from murmura.swarm.runtime.state.rpcs import STATE
 

@@ -23,9 +23,9 @@ from murmura.protocols.moe.messages import statement_untrusted
 from murmura.protocols.moe.search import BeamSearch, Found
 from murmura.protocols.moe.uid import ExpertUID, Grid, Prefix
 from murmura.protocols.moe.view import HostStatement, PrefixView
-from murmura.protocols.ports import Directory, DirectoryRecord
-from murmura.protocols.records import SKEW_S_MAX, run_key
+from murmura.protocols.network.records import SKEW_S_MAX, run_key
 from murmura.protocols.status.moe import SearchStatus
+from murmura.protocols.wire.ports import Directory, DirectoryRecord
 
 log = logging.getLogger(__name__)
 

@@ -15,8 +15,8 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from murmura.protocols.activations import BLOCK, four_bit_specs
 from murmura.protocols.frames import TensorSpec
+from murmura.protocols.wire.activations import BLOCK, four_bit_specs
 from murmura.swarm.runtime.averaging.codecs import Int8, Plain
 from murmura.swarm.runtime.calls import WireTensor
 from murmura.swarm.runtime.hosting.device import send

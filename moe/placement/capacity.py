@@ -6,9 +6,9 @@ from typing import Final
 
 from murmura.moe.planning.forecast import expert_parameters, experts_within, forecast
 from murmura.moe.trunk.measure import experts_in_a_second, rows_per_s
-from murmura.protocols.links import RELAYED_FACTOR
 from murmura.protocols.moe.settings import MoeSpec, sizes_of
 from murmura.protocols.run import RunSpec
+from murmura.protocols.wire.links import RELAYED_FACTOR
 from murmura.swarm.mode import RunContext
 from murmura.swarm.runtime.hosting.compute import ComputeThread
 from murmura.swarm.runtime.hosting.device import free_bytes

@@ -85,8 +85,8 @@ from murmura.protocols.moe.safeguard import Safeguard
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.moe.view import HostRecord
-from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import OptimizerSpec
+from murmura.protocols.wire.replies import ErrorCode
 from murmura.swarm.mode import RunContext
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, CallError, Incoming, Refusal
 from murmura.swarm.runtime.calls.endpoints import Endpoint

@@ -55,7 +55,7 @@ from murmura.protocols.moe.replicas import (
 )
 from murmura.protocols.moe.uid import ExpertUID
 from murmura.protocols.moe.view import HostRecord
-from murmura.protocols.replies import ErrorCode
+from murmura.protocols.wire.replies import ErrorCode
 from murmura.swarm.runtime.calls import (
     CALL_FAILURES,
     Answer,

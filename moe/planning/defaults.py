@@ -6,8 +6,8 @@ import math
 from dataclasses import replace
 from typing import Final
 
+from murmura.protocols.learning.recipes import recipe_name
 from murmura.protocols.moe.settings import MoeSpec, expert_hidden
-from murmura.protocols.recipes import recipe_name
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.runtime.planning.sample_cost import token_flops
 from murmura.swarm.runtime.planning.tables import Commented, ModeTable, Table, Workload, two_digits

@@ -9,8 +9,8 @@ from typing import Final
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
-from murmura.protocols.model_records import ModelRecord, Position
-from murmura.protocols.model_standing import ModelStanding
+from murmura.protocols.models.model_records import ModelRecord, Position
+from murmura.protocols.models.model_standing import ModelStanding
 from murmura.protocols.moe.result.messages import FinalModel
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode

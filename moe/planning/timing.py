@@ -11,12 +11,12 @@ from dataclasses import replace
 from typing import Final
 
 from murmura.moe.planning.forecast import expert_count, expert_parameters, trunk_parameters
-from murmura.protocols.activations import BLOCK
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.gossip.trust import probe_rows, tested_models, tested_steps
+from murmura.protocols.member.roles import saved_share
 from murmura.protocols.moe.settings import MoeSpec, sizes_of
-from murmura.protocols.roles import saved_share
 from murmura.protocols.run import RunSpec
+from murmura.protocols.wire.activations import BLOCK
 from murmura.swarm.gossip.timing import Pace
 from murmura.swarm.inputs.models.footprint import optimizer_vectors
 from murmura.swarm.runtime.planning.estimates import (

@@ -17,10 +17,10 @@ from murmura.moe.result.leaving import Leaving
 from murmura.moe.result.missing import MissingExperts
 from murmura.moe.result.result_store import ResultStore
 from murmura.moe.trunk.training import TrunkTraining
-from murmura.protocols.answers import Answers
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.model_standing import ENDED_IN_DISPUTE
+from murmura.protocols.learning.answers import Answers
+from murmura.protocols.models.model_standing import ENDED_IN_DISPUTE
 from murmura.protocols.moe.messages import SnapshotOffer
 from murmura.protocols.moe.result.messages import (
     Deposit,

@@ -25,13 +25,13 @@ from murmura.moe.result.result_store import ResultStore, hash_of
 from murmura.moe.storage.disk import part_name
 from murmura.moe.trunk.architecture import architecture_of
 from murmura.protocols.ids import RunID
-from murmura.protocols.model_records import usable
+from murmura.protocols.models.model_records import usable
+from murmura.protocols.models.state_calls import PartName
 from murmura.protocols.moe.result.messages import FinalModel
 from murmura.protocols.moe.result.setbacks import flaw_of, warnings_of
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import Natural, SchemaError, decode, encode
-from murmura.protocols.state_calls import PartName
 from murmura.swarm.results.export.single_file import ExportError
 from murmura.swarm.results.export.stored_model import (
     PartsMissingError,

@@ -33,8 +33,8 @@ from murmura.protocols.moe.messages import (
 )
 from murmura.protocols.moe.placement import Placement
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.protocols.ports import Signer
 from murmura.protocols.schema import SchemaError, Size, decode, encode
+from murmura.protocols.wire.ports import Signer
 from murmura.swarm.mode import RunContext
 from murmura.swarm.runtime.hosting.compute import ComputeThread
 from murmura.swarm.runtime.state.checkpoint import (

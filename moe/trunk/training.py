@@ -18,8 +18,8 @@ from murmura.moe.calls.errors import BridgeClosedError, TooFewExpertsError
 from murmura.moe.calls.members import LOOK_S
 from murmura.moe.planning.info import MODE, TRUNK
 from murmura.moe.trunk.layer import LayerStats
-from murmura.protocols.answers import Answers
 from murmura.protocols.ids import PeerID
+from murmura.protocols.learning.answers import Answers
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run.judging import background_of
 from murmura.protocols.status.moe import MoeSection

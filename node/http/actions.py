@@ -14,7 +14,7 @@ from murmura.node.http.server import REQUEST_S
 from murmura.node.machine.control.messages import REQUEST_BYTES_MAX, Request
 from murmura.node.machine.control.server import Handler
 from murmura.node.machine.host.hints import complete_hints
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.protocols.schema import SchemaError, decode
 from murmura.protocols.status.node import NodeStatus
 

@@ -17,7 +17,7 @@ from prometheus_client.metrics_core import Metric as Family
 from prometheus_client.registry import Collector
 
 from murmura.node.modes import MODES
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.protocols.status.mode import ModeSection
 from murmura.protocols.status.node import NodeStatus, named_sections
 from murmura.protocols.status.services import ServiceSection

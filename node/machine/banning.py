@@ -12,13 +12,13 @@ import msgpack
 import trio
 
 from murmura.node.machine.host.files import Writer, write_atomically
-from murmura.protocols.bans import BAN_S, BANS_MAX, REASON_MAX, Ban, Bans
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Host
+from murmura.protocols.member.bans import BAN_S, BANS_MAX, REASON_MAX, Ban, Bans
 from murmura.protocols.schema import SchemaError, Size, decode, encode
 from murmura.protocols.status.services import BansSection
+from murmura.protocols.wire.ports import Host
 
 log = logging.getLogger(__name__)
 

@@ -1,4 +1,4 @@
-"""The DHT, completed by the records of `protocols.direct_records`."""
+"""The DHT, completed by the records of `protocols.network.direct_records`."""
 
 from __future__ import annotations
 
@@ -6,12 +6,12 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from murmura.protocols.direct_records import DirectRecords
-from murmura.protocols.ports import Directory, DirectoryRecord
+from murmura.protocols.network.direct_records import DirectRecords
+from murmura.protocols.wire.ports import Directory, DirectoryRecord
 
 
 class DirectDirectory:
-    """A protocols.ports.Directory that wraps another. `Timekeeping` sends and receives for it."""
+    """A protocols.wire.ports.Directory that wraps another. `Timekeeping` sends and receives for it."""
 
     def __init__(self, directory: Directory, unix_s: Callable[[], float]) -> None:
         self.received = DirectRecords()

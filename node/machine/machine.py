@@ -25,13 +25,13 @@ from murmura.node.machine.lifecycle.state import NodeLifecycle
 from murmura.node.machine.network import Network
 from murmura.node.machine.p2pd.relay import Relay
 from murmura.node.services import ServiceGroup
-from murmura.protocols.duplicate import Start
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.ports import Directory, Host, Signer
-from murmura.protocols.reach import Reach, Way
-from murmura.protocols.replies import Hello
+from murmura.protocols.member.duplicate import Start
+from murmura.protocols.network.reach import Reach, Way
 from murmura.protocols.status.node import HttpStatus
+from murmura.protocols.wire.ports import Directory, Host, Signer
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import Caller, Guard, Rates
 from murmura.swarm.runtime.calls.pauses import CallPauses
 from murmura.swarm.runtime.hosting.progress import TaskProgress

@@ -32,8 +32,8 @@ from murmura.node.machine.rented import with_mapped_port
 from murmura.node.machine.router.mapping import PortMapping
 from murmura.node.services import Service
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Directory, Host
 from murmura.protocols.status.node import TransportStatus
+from murmura.protocols.wire.ports import Directory, Host
 
 
 async def _nobody() -> Mapping[PeerID, str]:

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final, TypeAlias
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import (
+from murmura.protocols.wire.ports import (
     Directory,
     DirectoryRecord,
     Host,
@@ -27,7 +27,7 @@ _WHY: Final = (
 
 
 class FilteredHost:
-    """A protocols.ports.Host that wraps another and filters its peers."""
+    """A protocols.wire.ports.Host that wraps another and filters its peers."""
 
     def __init__(self, host: Host, is_banned: IsBanned) -> None:
         self._host = host
@@ -93,7 +93,7 @@ class _FilteredNotices:
 
 
 class FilteredDirectory:
-    """A protocols.ports.Directory that wraps another and filters its records."""
+    """A protocols.wire.ports.Directory that wraps another and filters its records."""
 
     def __init__(self, directory: Directory, is_banned: IsBanned) -> None:
         self._directory = directory

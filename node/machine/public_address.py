@@ -15,10 +15,10 @@ import trio
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.router.gateway import default_gateway
 from murmura.node.machine.router.mapping import PortMapping
-from murmura.protocols import stun
-from murmura.protocols.addresses import is_loopback, is_public
 from murmura.protocols.ids import PeerID
-from murmura.protocols.punching import ports_of
+from murmura.protocols.network import stun
+from murmura.protocols.network.addresses import is_loopback, is_public
+from murmura.protocols.network.punching import ports_of
 
 log = logging.getLogger(__name__)
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from murmura.node.errors import NodeError
 from murmura.node.machine.p2pd.addresses import check_can_listen
-from murmura.protocols.addresses import announce_problem
+from murmura.protocols.network.addresses import announce_problem
 from murmura.swarm.runtime.system.readings import first_process_environ
 
 _PROVIDERS: Final = {"RUNPOD_PUBLIC_IP": "RUNPOD_TCP_PORT_", "PUBLIC_IPADDR": "VAST_TCP_PORT_"}

@@ -9,11 +9,11 @@ from typing import Final
 import trio
 
 from murmura.node.machine.machine import Machine
-from murmura.protocols.direct_records import SEND_EVERY_S, SERVICE, OwnRecords, own_records
-from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
+from murmura.protocols.network.direct_records import SEND_EVERY_S, SERVICE, OwnRecords, own_records
 from murmura.protocols.run.public import PublicStatus
 from murmura.protocols.status.services import ClockSection
+from murmura.protocols.wire.formats import EMPTY, plain
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming
 from murmura.swarm.runtime.calls.endpoints import Endpoints
 from murmura.swarm.runtime.calls.rpc import Rpc

@@ -16,8 +16,8 @@ from murmura.node.machine.host.paths import Paths
 from murmura.node.stored import catalogue
 from murmura.node.stored.history.contributions import read_ledger, unit_of
 from murmura.node.stored.run.siblings import read_siblings
-from murmura.protocols.contributions.report import Entry, Unit
 from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.member.contributions.report import Entry, Unit
 from murmura.protocols.schema import SchemaError, Size, decode, encode
 from murmura.protocols.status.services import LifetimeWork
 

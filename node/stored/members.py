@@ -9,7 +9,7 @@ from murmura.node.modes import info_of
 from murmura.node.stored.history.contributions import read_ledger
 from murmura.node.stored.run.membership import kept_addresses
 from murmura.protocols.ids import PeerID
-from murmura.protocols.invite import check_address
+from murmura.protocols.network.invite import check_address
 
 
 def known_members(folder: Path, mode: str) -> Iterator[PeerID]:

@@ -17,7 +17,7 @@ from typing import Annotated, Final, TypeAlias
 
 from murmura.protocols.averaging.messages import Attempt, Digest, MemberIndex
 from murmura.protocols.schema import Range
-from murmura.protocols.untrusted import Tagged
+from murmura.protocols.wire.untrusted import Tagged
 
 ChunkIndex = Annotated[int, Range(0, 1 << 20)]
 SECONDS_MAX: Final = 1e6

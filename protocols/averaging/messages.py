@@ -29,7 +29,7 @@ import msgpack
 
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Natural, Range, Size, encode_for_peers
-from murmura.protocols.untrusted import Tagged
+from murmura.protocols.wire.untrusted import Tagged
 
 MEMBERS_MAX: Final = 65
 ATTEMPT_MAX: Final = 10_000

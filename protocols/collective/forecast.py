@@ -10,7 +10,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from murmura.protocols.collective.recipe import Budget, Cost, Setup, best_setup
-from murmura.protocols.roles import Arrangement, best_arrangement, saved_share, seconds_with_joiner
+from murmura.protocols.member.roles import (
+    Arrangement,
+    best_arrangement,
+    saved_share,
+    seconds_with_joiner,
+)
 
 _SIZES: Final = (1, 2, 3, 4, 6, 8, 12, 16, 24, 32, 48)
 """Group sizes between these differ too little to be worth a forecast in every round."""

@@ -10,7 +10,7 @@ from typing import Final
 from murmura.protocols.collective.plan import Plan
 from murmura.protocols.collective.recipe import Budget, effective_peers, efficiency
 from murmura.protocols.collective.settings import CollectiveSpec, budget_of
-from murmura.protocols.recipes import PASSES_MAX
+from murmura.protocols.learning.recipes import PASSES_MAX
 from murmura.protocols.run import RunSpec
 
 _FEW_PEERS: Final = 8

@@ -18,9 +18,9 @@ from dataclasses import dataclass
 from typing import Annotated, Final, Literal, TypeAlias
 
 from murmura.protocols.collective.settings import FRAGMENTS_MAX
-from murmura.protocols.formats import tagged
 from murmura.protocols.schema import Natural, Range, Size
-from murmura.protocols.untrusted import Tagged
+from murmura.protocols.wire.formats import tagged
+from murmura.protocols.wire.untrusted import Tagged
 
 FragmentIndex = Annotated[int, Range(0, FRAGMENTS_MAX - 1)]
 LineageHash = Annotated[bytes, Size(16, 16)]

@@ -17,8 +17,8 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Range, Size, encode_for_peers
-from murmura.protocols.untrusted import decode_untrusted
 from murmura.protocols.verification.probation import NAME_BYTES
+from murmura.protocols.wire.untrusted import decode_untrusted
 
 PLAN_BYTES: Final = 16 * 1024
 SECONDS_MAX: Final = 1e6

@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from murmura.protocols.collective.plan import OuterRates
-from murmura.protocols.recipes import RECIPES as RECIPES
-from murmura.protocols.recipes import Recipe as Recipe
+from murmura.protocols.learning.recipes import RECIPES as RECIPES
+from murmura.protocols.learning.recipes import Recipe as Recipe
 
 OVERLAP_MAX: Final = 0.5
 """The share of a round that may be trained while the previous average is in transit."""

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.loss_limits import Margin
+from murmura.protocols.learning.loss_limits import Margin
 
 SIZE_RATIO_MAX: Final = 8.0
 """Honest updates of equal work differ by a factor of 2 or less."""

@@ -18,8 +18,8 @@ from murmura.protocols.collective.rounds import Fragment
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.stopping import Stopping
 from murmura.protocols.core import LookForContacts
-from murmura.protocols.divergence import Divergence
 from murmura.protocols.ids import PeerID
+from murmura.protocols.learning.divergence import Divergence
 
 LAST_ROUNDS_MAX: Final = 8
 """Attempts at the final round. Their versions continue past the run's last step."""

@@ -50,7 +50,6 @@ from murmura.protocols.core import (
     Tick,
     Trained,
 )
-from murmura.protocols.divergence import Divergence
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.gossip.events import (
     AnswerPush,
@@ -87,6 +86,7 @@ from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.gossip.team import Team
 from murmura.protocols.gossip.topology import Topology
 from murmura.protocols.ids import PeerID
+from murmura.protocols.learning.divergence import Divergence
 
 ROLLBACKS_MAX: Final = 3
 """After this many consecutive rollbacks, give up on our last snapshot and fetch a neighbour's model."""

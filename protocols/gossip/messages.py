@@ -18,10 +18,10 @@ from typing import Annotated, Final, Literal, TypeAlias
 
 import msgpack
 
-from murmura.protocols.formats import tagged
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.schema import Natural, Range, Size
-from murmura.protocols.untrusted import Tagged
+from murmura.protocols.wire.formats import tagged
+from murmura.protocols.wire.untrusted import Tagged
 
 Digest = Annotated[bytes, Size(32, 32)]
 NAME_BYTES: Final = 8

@@ -14,7 +14,7 @@ from typing import Final
 
 from murmura.protocols.gossip.messages import UNTESTED, SelfTest
 from murmura.protocols.ids import PeerID
-from murmura.protocols.loss_limits import Margin
+from murmura.protocols.learning.loss_limits import Margin
 
 SAME_DATA: Final = Margin(0.03, 0.01)
 OTHER_DATA: Final = Margin(0.5, 0.15)

@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.links import RELAYED_FACTOR, IsRelayed, nobody_is_relayed
 from murmura.protocols.moe.view import HostRecord
+from murmura.protocols.wire.links import RELAYED_FACTOR, IsRelayed, nobody_is_relayed
 
 Absent: TypeAlias = Literal["gone", "busy", "wrong", "elsewhere"]
 """Why a call failed: no response; the host is busy; an invalid response; or the expert is absent or

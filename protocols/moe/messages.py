@@ -28,9 +28,9 @@ from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.moe.uid import SIZE_MAX, UID_CHARACTERS_MAX, ExpertUID
-from murmura.protocols.records import VALUE_BYTES_MAX
+from murmura.protocols.network.records import VALUE_BYTES_MAX
 from murmura.protocols.schema import Natural, Range, Size
-from murmura.protocols.untrusted import Tagged, decode_untrusted
+from murmura.protocols.wire.untrusted import Tagged, decode_untrusted
 
 EXPERT_SERVICE: Final = "expert"
 EXPERTS_SERVICE: Final = "experts"

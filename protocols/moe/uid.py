@@ -71,7 +71,7 @@ class Prefix:
 
     @property
     def topic(self) -> str:
-        """Its DHT key within the run (`protocols.records.run_key`)."""
+        """Its DHT key within the run (`protocols.network.records.run_key`)."""
         return f"experts/{self}"
 
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from murmura.protocols.activations import BLOCK as BLOCK
-from murmura.protocols.activations import flat_specs, four_bit_specs
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.pipeline.settings import Activations
+from murmura.protocols.wire.activations import BLOCK as BLOCK
+from murmura.protocols.wire.activations import flat_specs, four_bit_specs
 
 
 def encoded_specs(

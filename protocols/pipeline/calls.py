@@ -14,7 +14,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.view import Ballot, IdSet, Loss
 from murmura.protocols.schema import Natural, Range
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.wire.untrusted import decode_untrusted
 
 STAGE_SERVICE: Final = "stage"
 PUSH_SERVICE: Final = "stage-push"

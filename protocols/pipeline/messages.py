@@ -27,7 +27,7 @@ from murmura.protocols.pipeline.view import (
     unpack_ids,
 )
 from murmura.protocols.schema import Natural, Range, Size, encode, encode_for_peers
-from murmura.protocols.untrusted import Tagged, decode_untrusted
+from murmura.protocols.wire.untrusted import Tagged, decode_untrusted
 
 LEDGER_SERVICE: Final = "ledger"
 SPEED_MIN: Final = 1e-6

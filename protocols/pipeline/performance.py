@@ -10,12 +10,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
-from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.ids import PeerID
+from murmura.protocols.owner.amendments.amendment import Recut
 from murmura.protocols.pipeline.messages import Flops
 from murmura.protocols.pipeline.view import Member, View
 from murmura.protocols.schema import Range, Size
-from murmura.protocols.untrusted import decoder_of
+from murmura.protocols.wire.untrusted import decoder_of
 
 PERFORMANCE_SERVICE: Final = "performance"
 SPEED_MIN: Final = 1e-9

@@ -14,7 +14,7 @@ from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.view import IdSet
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import Natural
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.wire.untrusted import decode_untrusted
 
 PROGRESS_SERVICE: Final = "progress"
 RATE_MIN: Final = 16 * 1024

@@ -12,10 +12,10 @@ from typing import Annotated, Final
 import msgpack
 
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.names import NAME_MAX
-from murmura.protocols.ports import Signer, VerifySignature
+from murmura.protocols.member.names import NAME_MAX
 from murmura.protocols.routed.settings import EXPERTS_MAX
 from murmura.protocols.schema import Natural, Range, SchemaError, Size
+from murmura.protocols.wire.ports import Signer, VerifySignature
 
 WITHDRAWALS_MAX: Final = 512
 _CONTEXT: Final = "murmura/expert/1"

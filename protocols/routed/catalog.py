@@ -14,9 +14,9 @@ from typing import Final
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.ports import VerifySignature
 from murmura.protocols.routed.card import WITHDRAWALS_MAX, Card, Listing
 from murmura.protocols.routed.versions import automatic_version, decided_version
+from murmura.protocols.wire.ports import VerifySignature
 
 _MEMBERS_MAX: Final = 256
 

@@ -1,14 +1,14 @@
-"""Applies `protocols.divergence` to a run and its validation history."""
+"""Applies `protocols.learning.divergence` to a run and its validation history."""
 
 from __future__ import annotations
 
 import math
 
-from murmura.protocols.divergence import NEW_RUN, Background
-from murmura.protocols.loss_limits import BYTE_LOSS, Level, LossLimits
+from murmura.protocols.learning.divergence import NEW_RUN, Background
+from murmura.protocols.learning.loss_limits import BYTE_LOSS, Level, LossLimits
+from murmura.protocols.learning.validation import ValidationHistory
 from murmura.protocols.run.spec import RunSpec
 from murmura.protocols.run.traits import Feature
-from murmura.protocols.validation import ValidationHistory
 
 
 def background_of(run: RunSpec, history: ValidationHistory) -> Background:

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.public import PublicStatus
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from murmura.protocols.answers import Answers, Earlier, earlier_text
-from murmura.protocols.evidence import ROWS_MIN
+from murmura.protocols.learning.answers import Answers, Earlier, earlier_text
+from murmura.protocols.learning.evidence import ROWS_MIN
+from murmura.protocols.learning.validation import Validation, ValidationHistory
 from murmura.protocols.run.spec import RunSpec
 from murmura.protocols.run.traits import Feature
-from murmura.protocols.validation import Validation, ValidationHistory
 
 _THIN: Final = ", which may be noise; `murmura eval --best` scores the earlier model"
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, Final
 
-from murmura.protocols.contributions.report import ContributionsReport
 from murmura.protocols.ids import RunID
+from murmura.protocols.member.contributions.report import ContributionsReport
 from murmura.protocols.run import RUN_BYTES_MAX
 from murmura.protocols.schema import Natural, Range, Size
-from murmura.protocols.untrusted import decode_untrusted, decoder_of
+from murmura.protocols.wire.untrusted import decode_untrusted, decoder_of
 
 STATUS_SERVICE: Final = "status"
 RUN_SERVICE: Final = "run"

@@ -90,7 +90,7 @@ class Origin:
 
 @dataclass(frozen=True, slots=True)
 class Revision:
-    """The amendment from which a run has its settings; see `protocols.amendments`."""
+    """The amendment from which a run has its settings; see `protocols.owner.amendments`."""
 
     number: int
     digest: bytes

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, Final, Literal, TypeAlias, cast
 
-from murmura.protocols.activations import flat_specs
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.schema import Natural, Range, SchemaError, Size
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.wire.activations import flat_specs
+from murmura.protocols.wire.untrusted import decode_untrusted
 
 GENERATE_SERVICE: Final = "generate"
 CHUNK_TOKENS: Final = 128

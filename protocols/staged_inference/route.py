@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.replies import ErrorCode
 from murmura.protocols.staged_inference.calls import CHUNK_TOKENS, Weights
+from murmura.protocols.wire.replies import ErrorCode
 
 PATIENCE_S: Final = 15.0
 """An answer fails once failures have prevented progress for this long."""

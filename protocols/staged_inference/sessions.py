@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.replies import ErrorCode
 from murmura.protocols.staged_inference.calls import IDLE_S, FeedCall, HoldCall, Weights
 from murmura.protocols.staged_inference.priority import LINGER_S
+from murmura.protocols.wire.replies import ErrorCode
 
 Cache = TypeVar("Cache")
 

@@ -20,7 +20,7 @@ class ProgressStatus(TypedDict, total=False):
     loss: float | None
     held_out_loss: float | None
     answers: dict[str, object] | None
-    """Read it with `protocols.answers.Answers.from_plain`."""
+    """Read it with `protocols.learning.answers.Answers.from_plain`."""
     samples_trained: int | None
     samples_per_second: float | None
     steps_per_second: float | None

@@ -41,7 +41,6 @@ from typing import Final, TypeAlias, assert_never
 from murmura.protocols.core import Blame, Received, Send, Tick
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.ports import Signer, VerifySignature
 from murmura.protocols.verification.events import (
     AuditEffect,
     AuditEvent,
@@ -66,6 +65,7 @@ from murmura.protocols.verification.messages import Accusation, Cast, Reveal, Ve
 from murmura.protocols.verification.selection import draw_order, draw_pairs, next_in
 from murmura.protocols.verification.statements import SignedStatement, digest, is_signed, sign
 from murmura.protocols.verification.suspensions import Suspensions
+from murmura.protocols.wire.ports import Signer, VerifySignature
 
 REVEAL_S: Final = 10.0
 REPEAT_S: Final = 4.0

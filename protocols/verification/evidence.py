@@ -22,9 +22,7 @@ from murmura.protocols.averaging.messages import MEMBERS_MAX, MemberIndex
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.ports import VerifySignature
 from murmura.protocols.schema import Size
-from murmura.protocols.untrusted import Tagged
 from murmura.protocols.verification.messages import Committed, group_digest
 from murmura.protocols.verification.statements import (
     Digest,
@@ -33,6 +31,8 @@ from murmura.protocols.verification.statements import (
     digest,
     is_signed,
 )
+from murmura.protocols.wire.ports import VerifySignature
+from murmura.protocols.wire.untrusted import Tagged
 
 EVIDENCE_BYTES_MAX: Final = 16 * 1024
 """A judgement by 64 members has 8 KB."""

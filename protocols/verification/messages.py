@@ -22,11 +22,11 @@ import msgpack
 
 from murmura.protocols.averaging.calls import ChunkIndex
 from murmura.protocols.averaging.messages import MEMBERS_MAX, Attempt, MemberIndex
-from murmura.protocols.formats import tagged
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Natural, Size, encode
-from murmura.protocols.untrusted import Tagged
 from murmura.protocols.verification.statements import Digest, Signature, SignedStatement, digest
+from murmura.protocols.wire.formats import tagged
+from murmura.protocols.wire.untrusted import Tagged
 
 
 @dataclass(frozen=True, slots=True)

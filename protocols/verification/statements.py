@@ -12,8 +12,8 @@ from typing import Annotated, Final
 import msgpack
 
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.ports import Signer, VerifySignature
 from murmura.protocols.schema import Size
+from murmura.protocols.wire.ports import Signer, VerifySignature
 
 Digest = Annotated[bytes, Size(32, 32)]
 Signature = Annotated[bytes, Size(64, 64)]

@@ -14,8 +14,8 @@ from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.settings import CollectiveSpec
 from murmura.protocols.collective.state import PeerOptions
 from murmura.protocols.ids import PeerID
-from murmura.protocols.links import DIRECT_BYTES_PER_S, RELAYED_FACTOR
 from murmura.protocols.run import RunSpec
+from murmura.protocols.wire.links import DIRECT_BYTES_PER_S, RELAYED_FACTOR
 from murmura.swarm.collective.defences.audit import Audit
 from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.defences.screening import Screening

@@ -27,9 +27,9 @@ from murmura.protocols.collective.lineage import (
 from murmura.protocols.collective.messages import PeerStatus, Stance
 from murmura.protocols.collective.policies import Planning
 from murmura.protocols.collective.progress import ASKED_MAX
-from murmura.protocols.formats import UNCHECKED, plain
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import PeerUnreachableError
+from murmura.protocols.wire.formats import UNCHECKED, plain
+from murmura.protocols.wire.ports import PeerUnreachableError
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.mode import RunContext
 from murmura.swarm.runtime.calls import CALL_FAILURES, Incoming

@@ -14,9 +14,9 @@ from murmura.protocols.collective.adaptive.planning import AdaptivePlanning
 from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.events import FetchState
 from murmura.protocols.collective.plan import SECONDS_MAX
-from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.shown import duration
+from murmura.protocols.wire.formats import plain
 from murmura.swarm.collective.host_work import state_bytes
 from murmura.swarm.collective.speeds import Speeds
 from murmura.swarm.collective.timing import exchange_seconds, round_bytes

@@ -23,8 +23,8 @@ from murmura.protocols.collective.policies import Planning
 from murmura.protocols.core import Blame, Left, LookForContacts, Send, Trained
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import NotServedError, PeerUnreachableError
-from murmura.protocols.validation import Validation
+from murmura.protocols.learning.validation import Validation
+from murmura.protocols.wire.ports import NotServedError, PeerUnreachableError
 from murmura.swarm.collective.defences.base import Defence, MeanRejectedError, Submission
 from murmura.swarm.collective.defences.screening import VOTES_SERVICE
 from murmura.swarm.collective.hooks import CollectiveHooks

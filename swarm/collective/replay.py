@@ -24,9 +24,9 @@ from murmura.protocols.collective.messages import HISTORY_MAX
 from murmura.protocols.collective.plan import OuterRates
 from murmura.protocols.collective.replay import PastRound, RoundWanted
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode_for_peers
+from murmura.protocols.wire.formats import plain
 from murmura.swarm.collective.methods.base import OuterMethod
 from murmura.swarm.collective.past_rounds import UNHASHED, KeptRound, PastRounds
 from murmura.swarm.collective.replica.history import History

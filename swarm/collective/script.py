@@ -13,8 +13,8 @@ import trio
 from murmura.protocols.collective.planner import first_plan
 from murmura.protocols.collective.settings import budget_of
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import DirectoryRecord
-from murmura.protocols.step_sizes import StepSize, step_size_untrusted, step_weight
+from murmura.protocols.learning.step_sizes import StepSize, step_size_untrusted, step_weight
+from murmura.protocols.wire.ports import DirectoryRecord
 from murmura.swarm.collective.assembly import parts_around
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.peer import CollectivePeer

@@ -31,8 +31,8 @@ from murmura.protocols.collective.speed_tests import (
     SpeedWanted,
     digests_match,
 )
-from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
+from murmura.protocols.wire.formats import plain
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.collective.workloads.base import Workload
 from murmura.swarm.mode import RunContext

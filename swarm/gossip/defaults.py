@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from murmura.protocols.recipes import recipe_name
+from murmura.protocols.learning.recipes import recipe_name
 from murmura.swarm.runtime.planning.estimates import ASSUMED_MEMBERS
 from murmura.swarm.runtime.planning.tables import Commented, ModeTable, Table, Workload
 

@@ -11,7 +11,7 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.gossip.events import Assignment
-from murmura.protocols.validation import Validation
+from murmura.protocols.learning.validation import Validation
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.mode import RunContext
 from murmura.swarm.runtime.hosting.schedule import learning_rate

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.gossip.roster import Roster
 from murmura.protocols.gossip.tally import FASTER_MAX, Tally
 from murmura.protocols.gossip.team import Team
+from murmura.protocols.member.contributions.ledger import Ledger
 from murmura.protocols.shown import counted
 
 

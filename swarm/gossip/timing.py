@@ -7,7 +7,7 @@ from typing import Final
 
 from murmura.protocols.frames import DTYPE_BYTES
 from murmura.protocols.gossip.settings import GossipSpec
-from murmura.protocols.recipes import RECIPES
+from murmura.protocols.learning.recipes import RECIPES
 from murmura.protocols.run import RunSpec
 from murmura.swarm.runtime.planning.estimates import Estimate, MemberSpeed, Scaling, StepLoad
 from murmura.swarm.whole_model.forecast import trained_numbers

@@ -9,13 +9,13 @@ import trio
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.network.records import run_key
 from murmura.protocols.pipeline.messages import (
     Announcement,
     decode_announcement_untrusted,
     encode_announcement,
 )
-from murmura.protocols.ports import Host
-from murmura.protocols.records import run_key
+from murmura.protocols.wire.ports import Host
 from murmura.swarm.runtime.calls import Guard
 
 ANNOUNCEMENTS_TOPIC: Final = "rumours"

@@ -10,9 +10,9 @@ from typing import Any
 import trio
 from torch import Tensor
 
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.protocols.validation import Validation
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
 from murmura.swarm.pipeline.copies.stored import best_stored, stored_best_stage, stored_model_state
 from murmura.swarm.pipeline.gathering import Gathering

@@ -14,8 +14,8 @@ from typing import Final
 
 import trio
 
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.validation import Validation
 from murmura.swarm.mode import CheckpointStore
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.runtime.calls import CALL_FAILURES, Refusal

@@ -11,7 +11,7 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.state_calls import StateCall
+from murmura.protocols.models.state_calls import StateCall
 from murmura.swarm.pipeline.copies.stored import stored_state
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.stage.parts import parameter_specs

@@ -13,13 +13,14 @@ from typing import Any, Final
 import trio
 from torch import Tensor
 
-from murmura.protocols.answers import Answers
-from murmura.protocols.divergence import HALTED, Divergence
 from murmura.protocols.founding import ADMISSION
 from murmura.protocols.frames import Limits
-from murmura.protocols.health import GRACE_S
 from murmura.protocols.ids import PeerID
-from murmura.protocols.model_standing import ModelStanding
+from murmura.protocols.learning.answers import Answers
+from murmura.protocols.learning.divergence import HALTED, Divergence
+from murmura.protocols.member.health import GRACE_S
+from murmura.protocols.models.model_standing import ModelStanding
+from murmura.protocols.models.state_calls import STATE_SERVICE
 from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.copies.messages import COPIES_SERVICE
@@ -32,7 +33,6 @@ from murmura.protocols.pipeline.view import Record, is_of_history, term_of_step
 from murmura.protocols.run.judging import background_of, loss_limits
 from murmura.protocols.run.overfitting import rival_of
 from murmura.protocols.staged_inference.calls import GENERATE_SERVICE
-from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.protocols.status.pipeline import PipelineSection, StagesStatus
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.data.sequences import RunText

@@ -10,7 +10,6 @@ from typing import Final
 
 import trio
 
-from murmura.protocols.formats import EMPTY, Format
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.performance import (
@@ -32,6 +31,7 @@ from murmura.protocols.status.pipeline import (
     StageRow,
     StagesStatus,
 )
+from murmura.protocols.wire.formats import EMPTY, Format
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.planning.bottleneck import (
     Bottleneck,

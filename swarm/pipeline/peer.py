@@ -24,6 +24,7 @@ import trio
 from murmura.protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.models.state_calls import StateCall
 from murmura.protocols.pipeline.calls import ClaimCall, SettleCall
 from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.events import (
@@ -72,10 +73,9 @@ from murmura.protocols.pipeline.routing.trainer_events import (
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Member, Record
-from murmura.protocols.ports import VerifySignature
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import remedy
-from murmura.protocols.state_calls import StateCall
+from murmura.protocols.wire.ports import VerifySignature
 from murmura.swarm.inputs.data.sequences import Sampler
 from murmura.swarm.pipeline.checks.spot_check import SpotChecker
 from murmura.swarm.pipeline.planning.sizing import founding_stage

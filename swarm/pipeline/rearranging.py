@@ -9,9 +9,9 @@ from typing import Final
 
 import trio
 
-from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.errors import DataError
 from murmura.protocols.ids import PeerID
+from murmura.protocols.owner.amendments.amendment import Recut
 from murmura.protocols.pipeline.copies.pacing import LINK_SHARE
 from murmura.protocols.pipeline.members.placement import HostPlan
 from murmura.protocols.pipeline.performance import Offer, Performance

@@ -15,11 +15,11 @@ import trio
 from safetensors import SafetensorError
 from torch import Tensor
 
-from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.ids import PeerID
+from murmura.protocols.learning.validation import Validation
+from murmura.protocols.owner.amendments.amendment import Recut
 from murmura.protocols.pipeline.performance import Performance
 from murmura.protocols.pipeline.settings import PipelineSpec
-from murmura.protocols.validation import Validation
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.kinds.models.registry import model_kind
 from murmura.swarm.mode import NotReadyError, RunContext

@@ -15,8 +15,8 @@ import trio
 from murmura.protocols.frames import DTYPE_BYTES, Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.ports import Host, Signer, VerifySignature
 from murmura.protocols.run import RunSpec
+from murmura.protocols.wire.ports import Host, Signer, VerifySignature
 from murmura.swarm.pipeline.announcing import Announcements
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.pipeline.recovery.merging import HistoryEndsError

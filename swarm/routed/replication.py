@@ -13,15 +13,15 @@ import trio
 
 from murmura.protocols.core import Blame, ContactsFound, LookForContacts
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.formats import plain
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import DirectoryRecord
 from murmura.protocols.routed import events
 from murmura.protocols.routed.card import Card, Listing
 from murmura.protocols.routed.catalog import Catalog
 from murmura.protocols.routed.replicator import Replicator
 from murmura.protocols.routed.settings import RoutedSpec
+from murmura.protocols.wire.formats import plain
+from murmura.protocols.wire.ports import DirectoryRecord
 from murmura.swarm.inputs.files.fetching import FileFetcher
 from murmura.swarm.mode import RunContext
 from murmura.swarm.routed.checking import PayloadCheck

@@ -12,8 +12,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID
+from murmura.protocols.owner.amendments.amendment import Access
 from murmura.protocols.routed.card import Card, by_name
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.inputs.kinds.models.registry import model_kind

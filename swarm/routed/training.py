@@ -13,11 +13,11 @@ from typing import Final, cast
 import torch
 import trio
 
-from murmura.protocols.answers import Answers
-from murmura.protocols.divergence import Divergence
+from murmura.protocols.learning.answers import Answers
+from murmura.protocols.learning.divergence import Divergence
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.routed.settings import RoutedSpec
 from murmura.protocols.run.judging import background_of, loss_limits, result_problem
-from murmura.protocols.validation import Validation
 from murmura.swarm.inputs.data.corpus.split import Corpus, as_corpus, keys_digest
 from murmura.swarm.inputs.huggingface.network import CausalLm
 from murmura.swarm.inputs.huggingface.text_model import writer_of

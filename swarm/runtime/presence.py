@@ -8,8 +8,8 @@ from typing import Final
 import trio
 
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.ports import Directory, DirectoryRecord, Host
-from murmura.protocols.records import run_key
+from murmura.protocols.network.records import run_key
+from murmura.protocols.wire.ports import Directory, DirectoryRecord, Host
 
 ANNOUNCED_S: Final = 180.0
 """How long joining peers may still find a crashed peer's record. They contact several peers."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from murmura.protocols.formats import Format, flag, plain
 from murmura.protocols.run.public import (
     CONTRIBUTIONS_REQUEST,
     RUN_SERVICE,
@@ -13,6 +12,7 @@ from murmura.protocols.run.public import (
     public_status_untrusted,
     run_reply_untrusted,
 )
+from murmura.protocols.wire.formats import Format, flag, plain
 from murmura.swarm.runtime.calls.endpoints import TINY
 from murmura.swarm.runtime.calls.rpc import Rpc
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Protocol, TypeAlias, runtime_checkable
 
-from murmura.protocols.amendments.amendment import Recut
+from murmura.protocols.owner.amendments.amendment import Recut
 from murmura.protocols.schema import Natural, Size
 from murmura.swarm.runtime.state.checkpoint import Checkpoint
 

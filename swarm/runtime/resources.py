@@ -11,8 +11,8 @@ import trio
 
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import RunID
-from murmura.protocols.ports import Host
-from murmura.protocols.replies import Hello
+from murmura.protocols.wire.ports import Host
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import Caller, Guard, Rates
 from murmura.swarm.runtime.calls.pauses import CallPauses
 from murmura.swarm.runtime.hosting.compute import ComputeThread, torch_threads

@@ -9,12 +9,12 @@ from dataclasses import replace
 import trio
 from torch import Tensor
 
-from murmura.protocols.answers import Answers, Earlier
-from murmura.protocols.divergence import HALTED, Divergence
+from murmura.protocols.learning.answers import Answers, Earlier
+from murmura.protocols.learning.divergence import HALTED, Divergence
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.run.overfitting import rival_of
 from murmura.protocols.shown import shown
 from murmura.protocols.status.mode import LocalTrainingStatus, SampleRow
-from murmura.protocols.validation import Validation
 from murmura.swarm.inputs.data.corpus.split import as_corpus
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.mode import Progress, RunContext

@@ -15,12 +15,12 @@ from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
 import trio
 from torch import Tensor
 
-from murmura.protocols.answers import Answers
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import DirectoryRecord
+from murmura.protocols.learning.answers import Answers
 from murmura.protocols.run.judging import background_of
 from murmura.protocols.status.mode import WholeModelSection
+from murmura.protocols.wire.ports import DirectoryRecord
 from murmura.swarm.mode import ExportRefusedError, Progress, RunContext
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.results.export.stored_model import StoredModel

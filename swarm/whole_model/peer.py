@@ -21,11 +21,11 @@ from murmura.protocols.core import (
     Received,
     Send,
 )
-from murmura.protocols.divergence import Divergence
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.formats import Format
 from murmura.protocols.ids import PeerID
-from murmura.protocols.validation import Validation
+from murmura.protocols.learning.divergence import Divergence
+from murmura.protocols.learning.validation import Validation
+from murmura.protocols.wire.formats import Format
 from murmura.swarm.mode import RunContext
 from murmura.swarm.runtime.calls import Answer, Incoming, WireTensor
 from murmura.swarm.runtime.calls.endpoints import Endpoint

@@ -9,7 +9,7 @@ from typing import Final
 
 import torch
 
-from murmura.protocols.loss_limits import HIGH_MARGIN, Level
+from murmura.protocols.learning.loss_limits import HIGH_MARGIN, Level
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import loss_limits
 from murmura.swarm.runtime.hosting import spool

@@ -16,7 +16,7 @@ from murmura.protocols.averaging.events import StartExchange
 from murmura.protocols.collective.plan import member_name, report_of, to_bytes
 from murmura.protocols.collective.votes import Vote
 from murmura.protocols.schema import encode
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.wire.untrusted import decode_untrusted
 from murmura.swarm.collective.defences.screening import Screening
 from murmura.swarm.runtime.averaging.codecs import codec_at
 from murmura.swarm.runtime.averaging.exchange import Exchange, _hash

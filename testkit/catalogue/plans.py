@@ -19,7 +19,7 @@ from murmura.node.stored.forecast import cpu_speed
 from murmura.node.stored.forecast.cards import card_named
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.memory import Memory, idle_gpu_bytes
-from murmura.protocols.notes import Note, Say
+from murmura.protocols.learning.notes import Note, Say
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.model import LoraSpec
 from murmura.protocols.run.training import Goal, RehearsalSpec

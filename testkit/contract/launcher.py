@@ -16,7 +16,7 @@ from murmura.node.commands.cli.entry import run
 from murmura.node.daemon.devices import process
 from murmura.node.daemon.training import gpu_watch, service
 from murmura.node.daemon.training.service import TrainingService
-from murmura.protocols import loss_limits
+from murmura.protocols.learning import loss_limits
 from murmura.swarm.runtime.hosting import device
 from murmura.swarm.runtime.hosting.errors import DeviceError
 from murmura.swarm.runtime.hosting.module import HostedModule

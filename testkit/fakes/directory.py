@@ -16,14 +16,14 @@ import trio
 from murmura.node.machine.dht.record_cache import RecordCache
 from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import DirectoryRecord, Signer
-from murmura.protocols.records import (
+from murmura.protocols.network.records import (
     Author,
     RecordRefusedError,
     Statement,
     key_digest,
     open_record_untrusted,
 )
+from murmura.protocols.wire.ports import DirectoryRecord, Signer
 
 _RENEWED_AT = 0.6
 """Share of the lifetime after which a record is written again, as the real one does."""
@@ -61,7 +61,7 @@ class _Announcement:
 
 
 class MemoryDirectory:
-    """Implements protocols.ports.Directory for one peer."""
+    """Implements protocols.wire.ports.Directory for one peer."""
 
     def __init__(self, dht: MemoryDht, signer: Signer) -> None:
         self._dht = dht

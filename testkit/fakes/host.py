@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 import trio
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import (
+from murmura.protocols.wire.ports import (
     Buffer,
     Notice,
     NotServedError,
@@ -339,7 +339,7 @@ async def _serve(presence: _Presence, handler: StreamHandler, stream: MemoryStre
 
 
 class MemoryHost:
-    """Implements protocols.ports.Host. Made by `MemoryNetwork.join`."""
+    """Implements protocols.wire.ports.Host. Made by `MemoryNetwork.join`."""
 
     def __init__(self, network: MemoryNetwork, peer_id: PeerID) -> None:
         self._network = network

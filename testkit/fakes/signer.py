@@ -10,7 +10,7 @@ from murmura.protocols.ids import PeerID
 
 
 class SeededSigner:
-    """Implements protocols.ports.Signer. Never for real nodes: anybody can guess the key."""
+    """Implements protocols.wire.ports.Signer. Never for real nodes: anybody can guess the key."""
 
     def __init__(self, seed: int) -> None:
         secret = hashlib.sha256(b"murmura test signer %d" % seed).digest()

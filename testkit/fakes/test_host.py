@@ -10,7 +10,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from murmura.protocols.ports import Host, PeerUnreachableError, StreamClosedError
+from murmura.protocols.wire.ports import Host, PeerUnreachableError, StreamClosedError
 from testkit.fakes.host import Access, MemoryNetwork
 from testkit.fakes.signer import SeededSigner
 from testkit.ports.host import PROTOCOL, HostContract, stream_between

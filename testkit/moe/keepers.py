@@ -18,6 +18,7 @@ from murmura.moe.trunk.model import build_feed_forward
 from murmura.node.machine.host.config import load
 from murmura.node.machine.host.identity import verify_signature
 from murmura.node.stored.checkpoints.service import Checkpoints
+from murmura.protocols.models.state_calls import STATE_SERVICE
 from murmura.protocols.moe import placement
 from murmura.protocols.moe.messages import (
     EXPERTS_SERVICE,
@@ -28,7 +29,6 @@ from murmura.protocols.moe.messages import (
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.moe.uid import ExpertUID, Grid
 from murmura.protocols.run import ByteTransformerSpec, RunSpec, TextSpec
-from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.mode import CheckpointStore, RunContext
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.runtime.calls.endpoints import Endpoint

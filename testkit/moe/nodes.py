@@ -17,8 +17,8 @@ from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.moe.layer_calls import LAYER_LIMITS
 from murmura.protocols.moe.messages import EXPERT_SERVICE
 from murmura.protocols.moe.uid import ExpertUID, Grid
-from murmura.protocols.replies import Hello
 from murmura.protocols.run import SgdSpec
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import Answer, Caller, Guard, Incoming
 from murmura.swarm.runtime.calls.endpoints import Endpoint, Endpoints
 from murmura.swarm.runtime.calls.rates import UNLIMITED

@@ -11,7 +11,7 @@ import trio
 
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Directory, DirectoryRecord
+from murmura.protocols.wire.ports import Directory, DirectoryRecord
 from testkit.patience import PATIENCE_S
 
 LIFETIME_S = 30.0

@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import (
+from murmura.protocols.wire.ports import (
     Host,
     NotServedError,
     PeerUnreachableError,

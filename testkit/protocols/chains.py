@@ -2,8 +2,8 @@
 
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.identity import verify_signature as verify
-from murmura.protocols.amendments.amendment import Amendment, Phase
-from murmura.protocols.amendments.chain import Chain, Signed
+from murmura.protocols.owner.amendments.amendment import Amendment, Phase
+from murmura.protocols.owner.amendments.chain import Chain, Signed
 from murmura.protocols.run import run_from_plain
 
 OWNER, STRANGER = Identity(b"o" * 32), Identity(b"s" * 32)

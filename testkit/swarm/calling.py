@@ -11,10 +11,10 @@ import trio
 from trio.testing import MockClock
 
 from murmura.protocols.frames import FrameKind, Limits, TensorSpec, encode_frame
-from murmura.protocols.handshake import protocol_of
-from murmura.protocols.ports import Stream
-from murmura.protocols.replies import Hello
 from murmura.protocols.schema import encode
+from murmura.protocols.wire.handshake import protocol_of
+from murmura.protocols.wire.ports import Stream
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import (
     Answer,
     Caller,

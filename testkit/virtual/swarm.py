@@ -21,11 +21,11 @@ import trio.testing
 
 from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.collective.recipe import Cost
-from murmura.protocols.contributions.ledger import Ledger
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
-from murmura.protocols.replies import Hello
+from murmura.protocols.member.contributions.ledger import Ledger
 from murmura.protocols.run import RunSpec
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.collective.assembly import choose_parts, open_peer
 from murmura.swarm.collective.hooks import CollectiveHooks
 from murmura.swarm.collective.peer import CollectivePeer

@@ -17,15 +17,15 @@ from murmura.node.machine.p2pd.framing import encode_delimited
 from murmura.node.machine.p2pd.hop import HOP, STOP, Status, read_message
 from murmura.node.machine.p2pd.hop_pb2 import HopMessage, RelayPeer, StopMessage
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import (
+from murmura.protocols.network.records import Statement
+from murmura.protocols.network.relaying import relays_between
+from murmura.protocols.wire.ports import (
     PeerUnreachableError,
     Signer,
     Stream,
     StreamClosedError,
     StreamHandler,
 )
-from murmura.protocols.records import Statement
-from murmura.protocols.relaying import relays_between
 from testkit.fakes.directory import MemoryDht, MemoryDirectory
 from testkit.fakes.host import Access, MemoryHost, MemoryNetwork
 from testkit.world.processes import CURRENT, Process

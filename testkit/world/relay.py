@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from murmura.node.daemon.relay.services import RelayServices
-from murmura.protocols.relay_access import SECRET_BYTES, RelayLocation, RelayToken
+from murmura.protocols.network.relay_access import SECRET_BYTES, RelayLocation, RelayToken
 from murmura.swarm.runtime.calls import Rates
 from testkit.fakes.signer import SeededSigner
 from testkit.world import threads

@@ -88,7 +88,10 @@ BUGS = {
         GOSSIP,
         {"swarm.results.export.writing.write_tensors": drifting_exports(0)},
     ),
-    "false_health_reports": (GOSSIP, {"protocols.health.Health.problem": lambda *_: "injected"}),
+    "false_health_reports": (
+        GOSSIP,
+        {"protocols.member.health.Health.problem": lambda *_: "injected"},
+    ),
     "silent_stalls": (
         during("kill_all", "evening"),
         {"swarm.whole_model.peer.WholeModelPeer._run_job": hang_after_a_minute},
@@ -118,7 +121,10 @@ BUGS = {
         {"moe.result.outcome.Outcome.stop_waiting": lambda self: "injected"},
     ),
     "wrong_results": (GOSSIP, {STEP: scaled_steps(0.1)}),
-    "slowed_by_joiners": (None, {"protocols.completion._working": lambda _, others: set(others)}),
+    "slowed_by_joiners": (
+        None,
+        {"protocols.member.completion._working": lambda _, others: set(others)},
+    ),
 }
 ROUTED = Plan("routed", "relay")
 SHARDED = Plan("collective, shards", "guests")

@@ -14,7 +14,7 @@ from murmura.node.errors import NodeError
 from murmura.node.machine.control.local import stop_all
 from murmura.node.modes import MODES
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.protocols.divergence import HALTED
+from murmura.protocols.learning.divergence import HALTED
 from murmura.protocols.run.traits import Feature, modes_with, traits_of
 from murmura.protocols.status.node import NodeStatus
 from testkit.contract.launcher import (

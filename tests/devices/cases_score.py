@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 import torch
 
-from murmura.protocols.validation import Validation
+from murmura.protocols.learning.validation import Validation
 from murmura.swarm.runtime.state.best import BestStore
 from murmura.swarm.runtime.state.best_files import WHOLE_MODEL, BestPart
 from murmura.swarm.training.learner.answering import Examinee

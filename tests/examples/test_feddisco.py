@@ -6,7 +6,7 @@ import statistics
 import pytest
 import torch
 
-from murmura.protocols.step_sizes import StepSize, step_weight
+from murmura.protocols.learning.step_sizes import StepSize, step_weight
 from tests.examples.loading import example
 from tests.examples.rounds import TRAIN, accuracy, encoded_rounds
 

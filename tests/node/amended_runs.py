@@ -10,7 +10,7 @@ from murmura.node.machine.host.identity import verify_signature
 from murmura.node.stored.amendments.drafting import Drafter, NewLength, Request
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.protocols.amendments.chain import Signed
+from murmura.protocols.owner.amendments.chain import Signed
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.runtime.state.start import PARAMETERS_SUFFIX
 from testkit.node import nodes, short_runs

@@ -4,7 +4,7 @@ import pytest
 import torch
 import trio
 
-from murmura.protocols.amendments.standing import Standing
+from murmura.protocols.owner.amendments.standing import Standing
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.runtime.state.checkpoint import FOLDER, scan
 from murmura.swarm.runtime.state.checkpoint_tensors import load_checkpoint

@@ -7,7 +7,7 @@ import trio
 
 from murmura.moe.calls.server import ExpertServer
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.protocols.divergence import HALTED
+from murmura.protocols.learning.divergence import HALTED
 from murmura.swarm.pipeline.reduction.committing import Committing
 from murmura.swarm.runtime.calls import Refusal
 from testkit.node.collective_runs import finished, play, until

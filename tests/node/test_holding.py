@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from murmura.node.daemon.amendments.holding import Holding
-from murmura.protocols.amendments.hold import Hold, permit_statement
+from murmura.protocols.owner.amendments.hold import Hold, permit_statement
 from murmura.protocols.schema import encode
 from murmura.swarm.runtime.calls import Refusal
 from testkit.protocols.chains import EMPTY, OWNER, STRANGER, amended

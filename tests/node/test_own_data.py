@@ -19,7 +19,7 @@ from murmura.node.daemon.monitoring.status import build_status
 from murmura.node.machine.host.http_address import HttpAddress
 from murmura.protocols.collective.events import BeginRound, TrainStep
 from murmura.protocols.collective.plan import report_of
-from murmura.protocols.contributions.ledger import Ledger
+from murmura.protocols.member.contributions.ledger import Ledger
 from murmura.protocols.run.public import CONTRIBUTIONS_REQUEST, STATUS_SERVICE
 from murmura.protocols.run.quota import Quota
 from murmura.swarm.collective.workloads.fixed import FixedWorkload, QuotaWorkload

@@ -12,8 +12,8 @@ from murmura.node.machine.host.identity import Identity, verify_signature
 from murmura.node.stored.amendments.drafting import Drafter, Request
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.protocols.amendments.chain import Signed
-from murmura.protocols.amendments.hold import permit_statement
+from murmura.protocols.owner.amendments.chain import Signed
+from murmura.protocols.owner.amendments.hold import permit_statement
 from murmura.swarm.inputs.files.sparse_model import SparseModel
 from murmura.swarm.pipeline.monitoring import Monitor
 from murmura.swarm.pipeline.reference import train_reference

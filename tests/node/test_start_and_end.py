@@ -14,7 +14,7 @@ from murmura.node.daemon.training.service import FINAL_EVALUATION
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.protocols.divergence import HALTED
+from murmura.protocols.learning.divergence import HALTED
 from murmura.swarm.mode import Progress
 from testkit.node.collective_runs import finished, play, until
 from testkit.node.nodes import invite_of

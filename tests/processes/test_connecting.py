@@ -11,7 +11,7 @@ from contextlib import ExitStack
 import pytest
 
 from murmura.node.machine.control.local import MURMURA
-from murmura.protocols.relay_access import token_from_text
+from murmura.protocols.network.relay_access import token_from_text
 from testkit.node.processes import Daemon, daemons, environment
 from testkit.patience import until
 from testkit.processes import homes_stun

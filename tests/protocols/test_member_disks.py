@@ -1,6 +1,6 @@
 """The furthest state of a pipeline, from what its members have stored."""
 
-from murmura.protocols.amendments.disks import Disk, Furthest, State, furthest
+from murmura.protocols.owner.amendments.disks import Disk, Furthest, State, furthest
 from testkit.protocols.pipeline.swarm import peer_ids
 
 OWNER, MEMBER = peer_ids(2)

@@ -2,9 +2,9 @@
 
 import pytest
 
-from murmura.protocols.contributions.pace import Pace
-from murmura.protocols.contributions.report import Entry
 from murmura.protocols.ids import PeerID
+from murmura.protocols.member.contributions.pace import Pace
+from murmura.protocols.member.contributions.report import Entry
 
 ANN = PeerID(bytes(38))
 

@@ -13,7 +13,7 @@ from murmura.node.daemon.completion import receipts
 from murmura.node.daemon.completion.receipts import DELIVERY
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.paths import default_state_dir
-from murmura.protocols.delivery import Receipt, claim
+from murmura.protocols.member.delivery import Receipt, claim
 from murmura.swarm.runtime.calls import CallError, CallTimeoutError
 from murmura.swarm.runtime.calls.rpc import Rpc
 from testkit.world.exports import model_hash

@@ -14,9 +14,9 @@ from murmura.node.daemon.participation.recording import history_of
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.modes import MODES
 from murmura.node.stored.status_view.view import view_of
+from murmura.protocols.learning.validation import ValidationHistory
 from murmura.protocols.status.node import NodeStatus, RunHistory
 from murmura.protocols.status.remote import TopRow
-from murmura.protocols.validation import ValidationHistory
 from testkit.node.status_types import TypeCheck
 from testkit.world.kinds import KINDS, Run
 from testkit.world.world import play

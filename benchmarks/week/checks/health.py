@@ -13,7 +13,7 @@ from benchmarks.week.checks.stalls import is_stall_excused
 from benchmarks.week.group import Group
 from murmura.node.daemon.monitoring.status import unhealthy_reasons
 from murmura.node.daemon.participation.participation import Participation
-from murmura.protocols.health import GRACE_S, LOADING_S
+from murmura.protocols.member.health import GRACE_S, LOADING_S
 from testkit.world.node import Node
 from testkit.world.processes import CRASHED
 

@@ -22,7 +22,7 @@ from benchmarks.week.checks.quality import record_models
 from benchmarks.week.exemptions import Exemption
 from benchmarks.week.group import Group
 from murmura.node.stored.exports.destination import exported_step
-from murmura.protocols.evidence import ROWS_MIN
+from murmura.protocols.learning.evidence import ROWS_MIN
 from murmura.protocols.run import RunSpec
 from murmura.swarm.training.answers.stored import stored_overfitting
 from testkit.world.exports import model_hash

@@ -7,7 +7,7 @@ import math
 from pathlib import Path
 
 from benchmarks.week.group import BASE_MODEL, Group
-from murmura.protocols.loss_limits import BYTE_LOSS
+from murmura.protocols.learning.loss_limits import BYTE_LOSS
 from murmura.swarm.inputs.model_files.folder import ADAPTER_CONFIG, CONFIG, read_json
 from testkit.world.inputs import SHARDS, write_corpus, write_pairs, write_text
 from testkit.world.node import Node

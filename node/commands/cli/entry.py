@@ -129,7 +129,7 @@ class LazyGroup(click.Group):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         names = [*COMMANDS, *ALIASES]
         if args and args[0] not in names and not args[0].startswith("-"):
-            from murmura.protocols.invite import is_invite
+            from murmura.protocols.network.invite import is_invite
 
             if is_invite(args[0]):
                 return super().resolve_command(ctx, ["join", *args])
@@ -233,6 +233,6 @@ def show_error(error: NodeError, *, as_json: bool) -> None:
 
 
 def _redacted(message: str) -> str:
-    from murmura.protocols.invite import without_invites  # too slow to load for --help
+    from murmura.protocols.network.invite import without_invites  # too slow to load for --help
 
     return without_invites(message)

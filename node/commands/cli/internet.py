@@ -15,8 +15,8 @@ from murmura.node.machine.public_address import consent_text, has_router_address
 from murmura.node.machine.reachability.reaching import any_answers
 from murmura.node.machine.rented import with_mapped_port
 from murmura.node.stored.run.membership import read_invite
-from murmura.protocols.addresses import address_problem, is_open, port_of
-from murmura.protocols.invite import Invite
+from murmura.protocols.network.addresses import address_problem, is_open, port_of
+from murmura.protocols.network.invite import Invite
 
 
 def settled_for_owner(effective: EffectiveSettings, *, asks: bool) -> EffectiveSettings:

@@ -32,7 +32,7 @@ from murmura.node.stored.forecast.requirements import (
 from murmura.node.stored.forecast.traffic import traffic_summary
 from murmura.node.stored.run.own_files import reading_options
 from murmura.node.stored.run_file.reading import check_node_options, options_of
-from murmura.protocols.pausing import hours_from_text
+from murmura.protocols.member.pausing import hours_from_text
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import duration, shown, size_text
 from murmura.swarm.inputs.kinds.models.registry import model_kind

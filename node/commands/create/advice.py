@@ -19,7 +19,7 @@ from murmura.node.commands.create.streamed import streaming_advice
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.disk import DiskUse
 from murmura.node.stored.forecast.memory import largest_need, mapped_bytes
-from murmura.protocols.notes import Note, Topic
+from murmura.protocols.learning.notes import Note, Topic
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.shown import size_text
 from murmura.swarm.inputs.data.examples.report import listed

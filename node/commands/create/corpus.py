@@ -20,7 +20,7 @@ from murmura.node.commands.create.examples import reading_options
 from murmura.node.commands.create.findings import Dataset
 from murmura.node.commands.create.scaling_rules import context_for
 from murmura.node.errors import ConfigError
-from murmura.protocols.notes import Note, Say, Topic
+from murmura.protocols.learning.notes import Note, Say, Topic
 from murmura.protocols.run.files import list_of
 from murmura.protocols.shown import counted
 from murmura.swarm.inputs.data.corpus.encoding import TokenEncoder

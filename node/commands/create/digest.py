@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from murmura.node.modes import info_of
-from murmura.protocols.notes import Level, Note, Topic
+from murmura.protocols.learning.notes import Level, Note, Topic
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted, parameters_text, shown
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from murmura.protocols.notes import Note, Topic
+from murmura.protocols.learning.notes import Note, Topic
 from murmura.swarm.inputs.files.weights import may_be_tied, stage_tensors, tensor_spans
 from murmura.swarm.inputs.model_files.folder import weight_files
 from murmura.swarm.inputs.models.cut import Cut

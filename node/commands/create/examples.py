@@ -16,7 +16,7 @@ from murmura.node.commands.create.own_data import context_for_members, own_table
 from murmura.node.commands.create.rehearsal import rehearsal_for
 from murmura.node.commands.create.task import with_task
 from murmura.node.errors import ConfigError
-from murmura.protocols.notes import Say, only_progress
+from murmura.protocols.learning.notes import Say, only_progress
 from murmura.protocols.run import ExamplesSpec
 from murmura.protocols.schema import SchemaError, decode
 from murmura.swarm.inputs.data.corpus.summary import summary_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.draft import Draft
 from murmura.node.modes import info_of
-from murmura.protocols.notes import Say, Topic
+from murmura.protocols.learning.notes import Say, Topic
 from murmura.protocols.shown import duration
 from murmura.swarm.runtime.planning.tables import Commented
 

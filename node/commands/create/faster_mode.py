@@ -13,7 +13,7 @@ from murmura.node.stored.forecast.comparison import preferred
 from murmura.node.stored.forecast.equivalents import in_other_modes, loses_experts
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.plan import Plan, plan_for
-from murmura.protocols.notes import Note, Topic
+from murmura.protocols.learning.notes import Note, Topic
 from murmura.protocols.run import RunSpec
 
 _SEVERAL: Final = 3.0

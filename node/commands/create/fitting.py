@@ -18,7 +18,7 @@ from murmura.node.commands.create.streamed import model_seconds, streaming_batch
 from murmura.node.errors import ConfigError
 from murmura.node.stored.forecast.memory import Memory, describe_need, forecasts, least_need
 from murmura.node.stored.forecast.streaming import must_stream
-from murmura.protocols.notes import Say, Topic
+from murmura.protocols.learning.notes import Say, Topic
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.traits import Feature, modes_with
 from murmura.swarm.inputs.models.cut import Cut, even_layers, layers_for_memory, layers_for_speed

@@ -10,7 +10,7 @@ from typing import Final, Literal
 import click
 
 from murmura.node.errors import ConfigError
-from murmura.protocols.notes import Say, Topic
+from murmura.protocols.learning.notes import Say, Topic
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.hub.client import HubClient, Meter
 

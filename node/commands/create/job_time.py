@@ -15,7 +15,7 @@ from murmura.node.stored.forecast.cpu_speed import measured_cpu
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.job import job_seconds
 from murmura.node.stored.forecast.plan import estimate, plan_for
-from murmura.protocols.notes import Note, Topic
+from murmura.protocols.learning.notes import Note, Topic
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import duration
 from murmura.swarm.runtime.planning.estimates import LOCAL_BYTES_S

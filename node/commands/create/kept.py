@@ -18,7 +18,7 @@ from murmura.node.machine.host.hints import IS_TRAIN
 from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.stored.amendments.keys import default_key
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.protocols.notes import Note, Say
+from murmura.protocols.learning.notes import Note, Say
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.hub.client import Meter
 from murmura.swarm.inputs.model_files.folder import ADAPTER_WEIGHTS, check_files, has_hash

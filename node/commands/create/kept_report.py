@@ -9,7 +9,7 @@ from typing import Final
 
 from murmura.node.machine.host.files import write_atomically
 from murmura.node.machine.host.paths import REPORT_SUFFIX
-from murmura.protocols.notes import Level, Note, Topic
+from murmura.protocols.learning.notes import Level, Note, Topic
 
 _SHORTAGES: Final = (Topic.MEMORY, Topic.DISK)
 """Warnings about these may be outdated by the next command. A node reports them itself."""

@@ -13,7 +13,7 @@ from murmura.node.modes import info_of
 from murmura.node.stored.forecast.equivalents import with_best_activations
 from murmura.node.stored.forecast.packing import with_best_packing
 from murmura.node.stored.forecast.plan import plan_for, scaling_of
-from murmura.protocols.notes import Say, Topic
+from murmura.protocols.learning.notes import Say, Topic
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted, duration

@@ -14,8 +14,8 @@ from murmura.node.commands.create.findings import Findings
 from murmura.node.commands.create.length import AUTOMATIC
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.plan import scaling_of
-from murmura.protocols.notes import Note, Say, Topic
-from murmura.protocols.recipes import PASSES_MAX
+from murmura.protocols.learning.notes import Note, Say, Topic
+from murmura.protocols.learning.recipes import PASSES_MAX
 from murmura.protocols.run import RunSpec
 from murmura.swarm.runtime.planning.estimates import MemberSpeed, Scaling
 from murmura.swarm.runtime.planning.tables import Commented

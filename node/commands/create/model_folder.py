@@ -19,7 +19,7 @@ from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.hub import model_on_disk
 from murmura.node.commands.create.sized_model import create_model
 from murmura.node.errors import ConfigError
-from murmura.protocols.notes import Say, Topic
+from murmura.protocols.learning.notes import Say, Topic
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.model import HubRevision, MixtureSpec
 from murmura.swarm.inputs.data.corpus.survey import DEFAULT_LIMITS, Limits

@@ -17,7 +17,7 @@ from murmura.node.machine.host.config import load
 from murmura.node.stored.catalogue import catalogue, find_run, is_run_name
 from murmura.node.stored.exports.destination import file_stem
 from murmura.node.stored.run.snapshot import snapshot_path
-from murmura.protocols.notes import Say, Topic
+from murmura.protocols.learning.notes import Say, Topic
 from murmura.protocols.run.model import LINEAGE_MAX, AdaptersSpec, Ancestor, LoraSpec
 from murmura.protocols.run.traits import Feature, traits_of
 from murmura.protocols.schema import SchemaError, decode, encode

@@ -13,7 +13,7 @@ from murmura.node.commands.create.link import adapted_to_link
 from murmura.node.commands.create.members import sized_for_members
 from murmura.node.commands.create.preferences import with_adapters
 from murmura.node.commands.create.remote_experts import with_hosts
-from murmura.protocols.notes import Say
+from murmura.protocols.learning.notes import Say
 
 
 def planned_draft(choices: Choices, found: Findings, model: Model | None, say: Say) -> Draft:

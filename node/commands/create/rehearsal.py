@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.findings import Dataset
 from murmura.node.errors import ConfigError
-from murmura.protocols.notes import Note, Topic
+from murmura.protocols.learning.notes import Note, Topic
 from murmura.protocols.run.training import SYSTEM_CHARACTERS_MAX, RehearsalSpec
 from murmura.swarm.inputs.data.corpus.encoding import TokenEncoder
 from murmura.swarm.inputs.data.corpus.survey import Survey, format_for_members

@@ -12,8 +12,8 @@ from murmura.node.commands.create.findings import Findings
 from murmura.node.errors import ConfigError
 from murmura.node.stored.forecast.equivalents import with_best_activations
 from murmura.node.stored.forecast.memory import forecasts, least_need
+from murmura.protocols.learning.notes import Say, Topic
 from murmura.protocols.moe.settings import MoeSpec
-from murmura.protocols.notes import Say, Topic
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.shown import counted
 from murmura.swarm.runtime.planning.tables import Commented

@@ -29,7 +29,7 @@ from murmura.node.commands.create.suggestions import suggested_models
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.container import cores_available
 from murmura.node.modes import info_of
-from murmura.protocols.notes import Say, Topic, only_progress
+from murmura.protocols.learning.notes import Say, Topic, only_progress
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.spec import RUN_BYTES_MAX
 from murmura.protocols.shown import shown

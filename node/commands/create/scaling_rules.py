@@ -10,7 +10,7 @@ import math
 from dataclasses import dataclass
 from typing import Final
 
-from murmura.protocols.recipes import PASSES_MAX as PASSES_MAX
+from murmura.protocols.learning.recipes import PASSES_MAX as PASSES_MAX
 
 TOKENS_PER_PARAMETER: Final = 20
 """Gives the lowest loss for the compute (arXiv:2203.15556)."""

@@ -18,7 +18,7 @@ from murmura.node.commands.create.own_tokenizer import (
 )
 from murmura.node.commands.create.scaling_rules import context_for
 from murmura.node.errors import ConfigError, file_error
-from murmura.protocols.notes import Say, Topic
+from murmura.protocols.learning.notes import Say, Topic
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.huggingface.hub import download, is_hub_name
 from murmura.swarm.inputs.model_files.folder import CONFIG, TOKENIZER, TOKENIZER_EXTRAS

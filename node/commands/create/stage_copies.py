@@ -11,7 +11,7 @@ from murmura.node.commands.create.draft import Draft
 from murmura.node.commands.create.findings import Findings
 from murmura.node.errors import ConfigError
 from murmura.node.stored.forecast.plan import estimate
-from murmura.protocols.notes import Note, Say, Topic
+from murmura.protocols.learning.notes import Note, Say, Topic
 from murmura.protocols.pipeline.copies.rounds import AUDIT_MICROBATCHES, AUDIT_ROUNDS
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import HuggingFaceSpec, RunSpec

@@ -15,7 +15,7 @@ from murmura.node.stored.forecast.job import download_bytes
 from murmura.node.stored.forecast.memory import forecasts, mapped_bytes
 from murmura.node.stored.forecast.plan import plan_for
 from murmura.node.stored.forecast.streaming import must_stream
-from murmura.protocols.notes import Note, Topic
+from murmura.protocols.learning.notes import Note, Topic
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import size_text
 from murmura.swarm.inputs.model_files.cache_folder import RESERVE_BYTES

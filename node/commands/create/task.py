@@ -9,7 +9,7 @@ from dataclasses import replace
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.preferences import preference_columns
 from murmura.node.errors import ConfigError
-from murmura.protocols.notes import Say, Topic
+from murmura.protocols.learning.notes import Say, Topic
 from murmura.protocols.run import ExamplesSpec
 from murmura.protocols.run.data import ColumnsSpec
 from murmura.protocols.shown import shown

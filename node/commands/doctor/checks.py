@@ -39,10 +39,10 @@ from murmura.node.stored.forecast.memory import check_fits, forecasts, memory_fr
 from murmura.node.stored.run.disk import checkpoint_bytes
 from murmura.node.stored.run.membership import Membership, resolve
 from murmura.node.stored.run_file.reading import check_data, check_node_options, options_of
-from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import size_text
 from murmura.protocols.status.node import NodeStatus
+from murmura.protocols.wire.replies import SOFTWARE_VERSION
 from murmura.swarm.runtime.hosting.device_names import MPS, device_names
 from murmura.swarm.runtime.system.readings import available_memory_bytes
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from murmura.node.commands.doctor.finding import Finding
-from murmura.protocols.addresses import is_loopback, is_open, is_public
-from murmura.protocols.reach import NO_WAY_IN
+from murmura.protocols.network.addresses import is_loopback, is_open, is_public
+from murmura.protocols.network.reach import NO_WAY_IN
 from murmura.protocols.status.node import NodeStatus
 
 

@@ -16,9 +16,9 @@ from murmura.node.machine.control.client import open_control
 from murmura.node.machine.host.clock import SKEW_MAX_S
 from murmura.node.machine.host.paths import Paths
 from murmura.node.machine.light.ask import status_of
-from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.status.node import NodeStatus
 from murmura.protocols.status.remote import RemoteStatus
+from murmura.protocols.wire.replies import SOFTWARE_VERSION
 
 PEERS_ASKED_MAX: Final = 3
 """Each unresponsive peer may take 20 s. One response is enough."""

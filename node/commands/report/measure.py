@@ -26,8 +26,8 @@ from murmura.node.stored.forecast.memory import (
     peak,
     program_bytes,
 )
-from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
+from murmura.protocols.wire.replies import SOFTWARE_VERSION
 from murmura.swarm.collective.round_cost import round_seconds
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.huggingface.causal_lm import bare

@@ -17,8 +17,8 @@ from murmura.node.modes import info_of
 from murmura.node.stored.moved_files import require_base
 from murmura.node.stored.run.last_run import addressed_run
 from murmura.node.stored.runs import amendments_of, last_spec
-from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.owner.amendments.amendment import Access
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.results.export.result import Result, ResultContext, ResultError
 from murmura.swarm.runtime.hosting.errors import DeviceError

@@ -19,8 +19,8 @@ from murmura.node.stored.forecast.memory import mapping_layers, room_for_activat
 from murmura.node.stored.history.contributions import read_ledger
 from murmura.node.stored.history.model_card import write_credits
 from murmura.node.stored.run.last_run import addressed_run
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.run import RunSpec
-from murmura.protocols.validation import Validation
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.results.export.stored_model import StoredModel

@@ -26,11 +26,11 @@ from murmura.node.stored.history.contributions import read_ledger
 from murmura.node.stored.history.model_card import write_credits
 from murmura.node.stored.run.last_run import addressed_run
 from murmura.node.stored.runs import amendments_of, stored_runs
-from murmura.protocols.model_standing import ModelStanding
+from murmura.protocols.learning.validation import ValidationHistory
+from murmura.protocols.models.model_standing import ModelStanding
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import remedy
 from murmura.protocols.run.overfitting import Overfitting
-from murmura.protocols.validation import ValidationHistory
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
 from murmura.swarm.runtime.state.checkpoint import Checkpoint
 from murmura.swarm.runtime.state.inventory import StoredRun

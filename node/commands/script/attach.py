@@ -37,10 +37,10 @@ from murmura.node.commands.script.ranks import shared_group
 from murmura.node.errors import ConfigError, NodeError, UnavailableError
 from murmura.node.machine.host.command_line import erase_secrets
 from murmura.protocols.ids import RunID
-from murmura.protocols.invite import invite_from_text
+from murmura.protocols.learning.step_sizes import StepSize
+from murmura.protocols.network.invite import invite_from_text
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.security import SecuritySpec
-from murmura.protocols.step_sizes import StepSize
 from murmura.swarm.training.script.attached import AttachedLearner
 from murmura.swarm.training.script.consistency import ConsistencyMonitor
 from murmura.swarm.training.script.unshared import UnsharedState

@@ -17,10 +17,10 @@ from murmura.node.daemon.files.transfers import Transfers
 from murmura.node.daemon.security.allowlist import Allowlist
 from murmura.node.modes import info_of
 from murmura.node.stored.amendments.store import Store
-from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
+from murmura.protocols.models.state_calls import PartName
 from murmura.protocols.schema import Natural, Size
-from murmura.protocols.state_calls import PartName
+from murmura.protocols.wire.formats import plain
 from murmura.swarm.inputs.files.fetching import FileFetcher
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
 from murmura.swarm.runtime.calls.rpc import Rpc

@@ -14,10 +14,10 @@ from murmura.node.daemon.amendments.member_disks import MemberDisks
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.errors import NodeError, file_error
 from murmura.node.machine.host.identity import verify_signature
-from murmura.protocols.amendments.chain import Chain
-from murmura.protocols.amendments.hold import HOLD_S, SERVICE, Held, Hold, permit_statement
-from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
+from murmura.protocols.owner.amendments.chain import Chain
+from murmura.protocols.owner.amendments.hold import HOLD_S, SERVICE, Held, Hold, permit_statement
+from murmura.protocols.wire.formats import plain
 from murmura.swarm.mode import NotReadyError
 from murmura.swarm.runtime.calls import Caller, Incoming, Refusal
 from murmura.swarm.runtime.calls.rpc import Rpc

@@ -1,4 +1,4 @@
-"""Both sides of `protocols.amendments.disks`: finds and fetches the members' furthest state."""
+"""Both sides of `protocols.owner.amendments.disks`: finds and fetches the members' furthest state."""
 
 from __future__ import annotations
 
@@ -12,7 +12,8 @@ from murmura.node.daemon.amendments.gathering import Gathering
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.modes import info_of
 from murmura.node.stored.checkpoints.judged import judged_inventory
-from murmura.protocols.amendments.disks import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.owner.amendments.disks import (
     SERVICE,
     STATES_MAX,
     Disk,
@@ -21,10 +22,9 @@ from murmura.protocols.amendments.disks import (
     complete_steps,
     furthest,
 )
-from murmura.protocols.amendments.standing import MEMBERS_MAX
-from murmura.protocols.formats import EMPTY, plain
-from murmura.protocols.ids import PeerID
+from murmura.protocols.owner.amendments.standing import MEMBERS_MAX
 from murmura.protocols.run import RunSpec
+from murmura.protocols.wire.formats import EMPTY, plain
 from murmura.swarm.runtime.calls import Caller, Incoming, Refusal
 from murmura.swarm.runtime.calls.rpc import Rpc
 from murmura.swarm.runtime.state.checkpoint import Checkpoint, scan

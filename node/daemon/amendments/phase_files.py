@@ -17,8 +17,8 @@ from murmura.node.stored.amendments.text import stage_own_text
 from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.node.stored.forecast.memory import check_fits
 from murmura.node.stored.run_file.file_places import OWN_TEXT, TEXT
-from murmura.protocols.amendments.amendment import Phase
-from murmura.protocols.amendments.chain import Chain
+from murmura.protocols.owner.amendments.amendment import Phase
+from murmura.protocols.owner.amendments.chain import Chain
 from murmura.protocols.run import ExamplesSpec
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.files.fetching import FileFetcher

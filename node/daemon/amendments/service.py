@@ -1,4 +1,4 @@
-"""The service that drives `protocols.amendments.follower` in a run with an owner key."""
+"""The service that drives `protocols.owner.amendments.follower` in a run with an owner key."""
 
 from __future__ import annotations
 
@@ -22,8 +22,12 @@ from murmura.node.errors import NodeError
 from murmura.node.machine.host.identity import verify_signature
 from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.stored.amendments.store import Store
-from murmura.protocols.amendments.chain import BYTES_MAX, Chain
-from murmura.protocols.amendments.follower import (
+from murmura.protocols.core import Blame, ContactsFound, Received, Send
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import Limits
+from murmura.protocols.ids import PeerID
+from murmura.protocols.owner.amendments.chain import BYTES_MAX, Chain
+from murmura.protocols.owner.amendments.follower import (
     SERVICE,
     Adopt,
     Amended,
@@ -35,14 +39,10 @@ from murmura.protocols.amendments.follower import (
     Prepare,
     Prepared,
 )
-from murmura.protocols.core import Blame, ContactsFound, Received, Send
-from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.formats import EMPTY, plain
-from murmura.protocols.frames import Limits
-from murmura.protocols.ids import PeerID
-from murmura.protocols.replies import Hello
 from murmura.protocols.run import RunSpec
 from murmura.protocols.status.services import AmendmentsSection
+from murmura.protocols.wire.formats import EMPTY, plain
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming
 from murmura.swarm.runtime.calls.endpoints import Endpoints
 from murmura.swarm.runtime.calls.rpc import Rpc

@@ -11,10 +11,10 @@ import trio
 
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.participation.public_status import public_status
-from murmura.protocols.amendments.standing import MEMBERS_MAX, SERVICE, Standing, Survey
-from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
+from murmura.protocols.owner.amendments.standing import MEMBERS_MAX, SERVICE, Standing, Survey
 from murmura.protocols.run.public import PublicStatus
+from murmura.protocols.wire.formats import EMPTY, plain
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
 from murmura.swarm.runtime.calls.rpc import Rpc
 

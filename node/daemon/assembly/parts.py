@@ -47,7 +47,7 @@ from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.node.stored.run_file.reading import memory_max_bytes
 from murmura.node.stored.team.audience import may_reuse
 from murmura.protocols.ids import PeerID
-from murmura.protocols.notices import ADDRESS
+from murmura.protocols.member.notices import ADDRESS
 from murmura.swarm.inputs.files.giving import GivenFiles
 from murmura.swarm.runtime.calls import Guard, Rates
 from murmura.swarm.runtime.calls.endpoints import SHORT

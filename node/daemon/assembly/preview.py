@@ -25,10 +25,10 @@ from murmura.node.stored.run.model_store import FILE_LIST
 from murmura.node.stored.team.store import Teams
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
+from murmura.protocols.owner.team.announcement import content_of
 from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
 from murmura.protocols.run.files import LIST_BYTES_MAX
 from murmura.protocols.run.public import PublicStatus
-from murmura.protocols.team.announcement import content_of
 from murmura.swarm.inputs.files.fetching import FileFetcher
 from murmura.swarm.runtime.hosting.compute import ComputeThread
 from murmura.swarm.runtime.public_rpcs import BRIEF, STATUS

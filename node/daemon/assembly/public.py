@@ -11,12 +11,12 @@ from murmura.node.daemon.training.helping import BEGIN, answer_begin
 from murmura.node.machine.reachability.punching import Punching
 from murmura.node.machine.reachability.reaching import DialBack
 from murmura.node.machine.reachability.rpcs import INTRODUCE, PUNCH, REACH
-from murmura.protocols.contributions.report import REPORT_BYTES_MAX
 from murmura.protocols.frames import Limits
-from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import PeerID
-from murmura.protocols.replies import ErrorReply, Hello
+from murmura.protocols.member.contributions.report import REPORT_BYTES_MAX
 from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus
+from murmura.protocols.wire.handshake import check_hello, protocol_of
+from murmura.protocols.wire.replies import ErrorReply, Hello
 from murmura.swarm.inputs.files.giving import FILES
 from murmura.swarm.inputs.files.manifests import FILES_SERVICE
 from murmura.swarm.runtime.calls import Answer, Incoming, Refusal

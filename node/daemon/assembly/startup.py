@@ -28,8 +28,8 @@ from murmura.node.stored.run.membership import Membership, read_invite, resolve
 from murmura.node.stored.run_file.reading import data_place, written_pattern
 from murmura.node.stored.team.entering import is_team_run, prepare_folder, skip_reason
 from murmura.node.stored.team.store import Team
-from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import RunID
+from murmura.protocols.owner.amendments.amendment import Access
 from murmura.protocols.run import RunSpec
 
 

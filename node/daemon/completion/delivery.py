@@ -1,4 +1,4 @@
-"""The member's side of `protocols.delivery`."""
+"""The member's side of `protocols.member.delivery`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,14 @@ from murmura.node.machine.host.identity import verify_signature
 from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.memory import check_fits
-from murmura.protocols.delivery import SERVICE, Action, DeliveryRecord, Receipt, Waiting, claim
+from murmura.protocols.member.delivery import (
+    SERVICE,
+    Action,
+    DeliveryRecord,
+    Receipt,
+    Waiting,
+    claim,
+)
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import duration
 from murmura.protocols.status.services import DeliverySection

@@ -30,7 +30,7 @@ from murmura.node.stored.exports.destination import (
 )
 from murmura.node.stored.replacing import set_aside
 from murmura.node.stored.run.versions import Version
-from murmura.protocols.divergence import HALTED
+from murmura.protocols.learning.divergence import HALTED
 from murmura.protocols.run import RunSpec
 from murmura.swarm.runtime.state.checkpoint import FOLDER
 from murmura.swarm.runtime.state.final import read_final

@@ -1,4 +1,4 @@
-"""The owner's side of `protocols.delivery`."""
+"""The owner's side of `protocols.member.delivery`."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from murmura.node.daemon.completion.service import Completion
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.errors import NodeError
 from murmura.node.stored.amendments.keys import find_key
-from murmura.protocols.delivery import SERVICE, Receipt, claim
-from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
-from murmura.protocols.invite import check_address
+from murmura.protocols.member.delivery import SERVICE, Receipt, claim
+from murmura.protocols.network.invite import check_address
 from murmura.protocols.status.services import ServiceSection
+from murmura.protocols.wire.formats import EMPTY, plain
 from murmura.swarm.runtime.calls import CALL_FAILURES
 from murmura.swarm.runtime.calls.rpc import Rpc
 from murmura.swarm.runtime.state.final import revision_of

@@ -1,4 +1,4 @@
-"""The service that drives `protocols.completion`, in any mode."""
+"""The service that drives `protocols.member.completion`, in any mode."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.service import TrainingService
 from murmura.node.machine.host.logs import DETAIL
 from murmura.node.modes import info_of
-from murmura.protocols.completion import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.learning.divergence import HALTED
+from murmura.protocols.member.completion import (
     REQUEST,
     SERVICE,
     Barriers,
@@ -22,12 +24,10 @@ from murmura.protocols.completion import (
     models_differ,
     report_untrusted,
 )
-from murmura.protocols.divergence import HALTED
-from murmura.protocols.formats import Format
-from murmura.protocols.ids import PeerID
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.protocols.shown import counted, duration
 from murmura.protocols.status.services import CompletionSection, PresenceSection
+from murmura.protocols.wire.formats import Format
 from murmura.swarm.runtime.calls import CALL_FAILURES, Incoming
 from murmura.swarm.runtime.calls.endpoints import SHORT
 from murmura.swarm.runtime.calls.rpc import Rpc

@@ -22,7 +22,7 @@ from murmura.node.stored.run.disk import DEVICES_GIVEN_UP
 from murmura.node.stored.run.membership import Membership
 from murmura.node.stored.run.siblings import DEVICES, write_siblings
 from murmura.protocols.ids import PeerID
-from murmura.protocols.names import NAME_MAX
+from murmura.protocols.member.names import NAME_MAX
 from murmura.protocols.run import RunSpec
 from murmura.swarm.runtime.hosting.device_names import names_several
 

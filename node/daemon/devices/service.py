@@ -18,7 +18,7 @@ from murmura.node.daemon.participation.participation import Participation
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.services import STEADY_S, backoff_s
-from murmura.protocols.health import STALLED
+from murmura.protocols.member.health import STALLED
 from murmura.protocols.status.node import NodeStatus, named_sections
 from murmura.protocols.status.services import DeviceRow, DevicesSection
 from murmura.swarm.inputs.model_files.folder import is_partial

@@ -11,7 +11,7 @@ from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.checkpoints.room import Room
 from murmura.node.stored.run.membership import Membership
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Host
+from murmura.protocols.wire.ports import Host
 from murmura.swarm.inputs.files.giving import GivenFiles
 from murmura.swarm.inputs.hub.client import HubClient
 from murmura.swarm.runtime.calls import Caller

@@ -30,9 +30,9 @@ from murmura.node.machine.host.page_link import page_link
 from murmura.node.machine.p2pd.addresses import is_relayed
 from murmura.node.machine.p2pd.overlay import on_overlay, overlay_interfaces
 from murmura.node.machine.public_address import consent_text
-from murmura.protocols.addresses import is_loopback
-from murmura.protocols.bans import BAN_S
 from murmura.protocols.ids import PeerID
+from murmura.protocols.member.bans import BAN_S
+from murmura.protocols.network.addresses import is_loopback
 from murmura.protocols.schema import encode
 from murmura.protocols.status.node import NodeStatus
 from murmura.protocols.status.services import AmendmentsSection

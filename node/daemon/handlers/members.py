@@ -10,7 +10,7 @@ from murmura.node.daemon.participation.public_status import detailed_status
 from murmura.node.machine.control.server import Params
 from murmura.node.machine.light.question import report
 from murmura.protocols.ids import PeerID
-from murmura.protocols.invite import check_address
+from murmura.protocols.network.invite import check_address
 from murmura.protocols.run.public import PublicStatus
 from murmura.protocols.status.remote import TopRow
 from murmura.swarm.runtime.public_rpcs import DETAILED, STATUS

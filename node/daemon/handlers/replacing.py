@@ -15,7 +15,7 @@ from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.service import TrainingService
 from murmura.node.errors import ControlError
 from murmura.node.machine.control.server import Handler, Params
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.swarm.mode import Handover, LastHolderError, NotReadyError, Recovering, Replacing
 
 

@@ -27,18 +27,18 @@ from murmura.node.machine.p2pd.overlay import on_overlay, overlay_interfaces
 from murmura.node.machine.timekeeping import compare_clocks
 from murmura.node.services import backoff_s
 from murmura.node.stored.run.membership import Membership, way_to
-from murmura.protocols.duplicate import Duplicate, Start, judge
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.founding import Founding, founder_of, founding
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
-from murmura.protocols.invite import InviteError, check_address
-from murmura.protocols.lifecycle import LifecycleState
-from murmura.protocols.ports import DirectoryRecord, PeerUnreachableError
+from murmura.protocols.member.duplicate import Duplicate, Start, judge
+from murmura.protocols.member.lifecycle import LifecycleState
+from murmura.protocols.network.invite import InviteError, check_address
 from murmura.protocols.run import UnknownRunError
 from murmura.protocols.run.public import RunReply, RunRequest
 from murmura.protocols.schema import SchemaError, Size, decode, encode
 from murmura.protocols.status.services import JoiningSection
+from murmura.protocols.wire.ports import DirectoryRecord, PeerUnreachableError
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
 from murmura.swarm.runtime.public_rpcs import RUN
 
@@ -73,7 +73,7 @@ class MemberRecord:
 
     addresses: Annotated[tuple[Annotated[str, Size(1, 256)], ...], Size(0, ADDRESSES_MAX)]
     start: Start | None = None
-    """Identifies this incarnation; see protocols.duplicate."""
+    """Identifies this incarnation; see protocols.member.duplicate."""
 
 
 @dataclass(slots=True, kw_only=True)

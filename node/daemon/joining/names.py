@@ -12,7 +12,7 @@ import trio
 
 from murmura.node.machine.machine import Machine
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.names import name_bytes, name_problem, name_untrusted
+from murmura.protocols.member.names import name_bytes, name_problem, name_untrusted
 from murmura.protocols.status.services import KnownSection
 
 LOOK_FIRST_S: Final = 5.0

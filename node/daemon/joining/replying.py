@@ -17,13 +17,18 @@ from murmura.node.machine.p2pd.addresses import in_order_of_reach, split_peer
 from murmura.node.machine.public_address import has_router_address
 from murmura.node.stored.run.membership import Membership
 from murmura.node.stored.team.store import Teams
-from murmura.protocols.addresses import is_open, is_public
-from murmura.protocols.codes import CodeError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.invite import Invite
-from murmura.protocols.ports import PeerUnreachableError
-from murmura.protocols.reply_code import ReplyCode, punch_targets, reply_code, reply_from_text
-from murmura.protocols.team.announcement import content_of
+from murmura.protocols.network.addresses import is_open, is_public
+from murmura.protocols.network.codes import CodeError
+from murmura.protocols.network.invite import Invite
+from murmura.protocols.network.reply_code import (
+    ReplyCode,
+    punch_targets,
+    reply_code,
+    reply_from_text,
+)
+from murmura.protocols.owner.team.announcement import content_of
+from murmura.protocols.wire.ports import PeerUnreachableError
 
 log = logging.getLogger(__name__)
 

@@ -14,9 +14,9 @@ import trio
 from murmura.node.daemon.leaving.holdings import Holdings
 from murmura.node.daemon.participation.participation import Participation
 from murmura.protocols.ids import PeerID
+from murmura.protocols.models.state_calls import StateCall
 from murmura.protocols.run.leaving import Patience, model_holders, stays
 from murmura.protocols.run.public import PublicStatus
-from murmura.protocols.state_calls import StateCall
 from murmura.swarm.inputs.files.giving import FILES
 from murmura.swarm.inputs.files.manifests import VERSION
 from murmura.swarm.runtime.calls import CALL_FAILURES

@@ -28,11 +28,11 @@ from murmura.node.stored.status_view.activity import SPARE
 from murmura.node.stored.status_view.figures import ProgressFigures
 from murmura.node.stored.status_view.notices import further_text
 from murmura.node.stored.status_view.view import StatusView
-from murmura.protocols.addresses import is_loopback
-from murmura.protocols.answers import Answers, Score, answers_text, earlier_text
-from murmura.protocols.evidence import ROWS_MIN
-from murmura.protocols.invite import Invite
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.learning.answers import Answers, Score, answers_text, earlier_text
+from murmura.protocols.learning.evidence import ROWS_MIN
+from murmura.protocols.member.lifecycle import LifecycleState
+from murmura.protocols.network.addresses import is_loopback
+from murmura.protocols.network.invite import Invite
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.overfitting import Overfitting
 from murmura.protocols.shown import counted, duration, shown

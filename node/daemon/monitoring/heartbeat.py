@@ -15,8 +15,8 @@ from murmura.node.machine.host.limits import usage
 from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.machine.host.systemd import Supervisor
 from murmura.protocols.founding import ADMISSION, MODEL_HOLDER
-from murmura.protocols.health import GRACE_S, Facts
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.health import GRACE_S, Facts
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.swarm.runtime.hosting.progress import chunks_done
 
 log = logging.getLogger(__name__)

@@ -11,8 +11,8 @@ from typing import Final
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.machine import Machine
-from murmura.protocols.health import STALLED
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.health import STALLED
+from murmura.protocols.member.lifecycle import LifecycleState
 
 TASK_S_MAX: Final = NodeConfig().stall_timeout_s
 """The default limit for a compute task without progress."""

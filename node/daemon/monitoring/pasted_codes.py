@@ -14,8 +14,8 @@ from murmura.node.daemon.participation.participation import Participation
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.hints import complete_hints
 from murmura.node.machine.host.screen import Screen
-from murmura.protocols.codes import TEXT_MAX, compacted
-from murmura.protocols.reply_code import PREFIX, is_whole
+from murmura.protocols.network.codes import TEXT_MAX, compacted
+from murmura.protocols.network.reply_code import PREFIX, is_whole
 from murmura.protocols.shown import shown
 
 _POLL_S: Final = 0.2

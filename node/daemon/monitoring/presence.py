@@ -1,4 +1,4 @@
-"""The service that drives `protocols.presence`, and decides what members learn of a problem."""
+"""The service that drives `protocols.member.presence`, and decides what members learn of a problem."""
 
 from __future__ import annotations
 
@@ -15,13 +15,12 @@ from murmura.node.daemon.monitoring.status import unhealthy_reasons
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.reachability.connections import LAST_PING_S
-from murmura.protocols.end_date import in_utc
-from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID
-from murmura.protocols.last_contacts import Contact, LastContacts
-from murmura.protocols.lifecycle import LifecycleState
-from murmura.protocols.pausing import Hours, hours_from_text
-from murmura.protocols.presence import (
+from murmura.protocols.member.end_date import in_utc
+from murmura.protocols.member.last_contacts import Contact, LastContacts
+from murmura.protocols.member.lifecycle import LifecycleState
+from murmura.protocols.member.pausing import Hours, hours_from_text
+from murmura.protocols.member.presence import (
     DATA_NAME_MAX,
     DETAILS_SERVICE,
     PROBLEM_MAX,
@@ -35,6 +34,7 @@ from murmura.protocols.presence import (
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import shown
 from murmura.protocols.status.services import PresenceSection
+from murmura.protocols.wire.formats import EMPTY, plain
 from murmura.swarm.runtime.calls import CALL_FAILURES, Incoming
 from murmura.swarm.runtime.calls.endpoints import SHORT
 from murmura.swarm.runtime.calls.rpc import Rpc

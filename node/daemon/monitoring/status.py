@@ -22,8 +22,7 @@ from murmura.node.daemon.training.service import FINAL_EVALUATION
 from murmura.node.errors import LostError, NodeError
 from murmura.node.machine.host.logs import utc_text
 from murmura.node.machine.machine import Machine
-from murmura.protocols.lifecycle import LifecycleState
-from murmura.protocols.replies import SOFTWARE_VERSION
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.protocols.shown import counted, duration
 from murmura.protocols.status.node import (
     ComputingStatus,
@@ -34,6 +33,7 @@ from murmura.protocols.status.node import (
     ResourcesStatus,
     RunStatus,
 )
+from murmura.protocols.wire.replies import SOFTWARE_VERSION
 from murmura.swarm.mode import Progress
 from murmura.swarm.runtime.hosting.schedule import learning_rate
 from murmura.swarm.runtime.system.readings import descriptors_open
@@ -84,7 +84,7 @@ def last_status(participation: Participation, failure: NodeError | None) -> Node
 
 
 def unhealthy_reasons(participation: Participation) -> list[str]:
-    """Return the reasons why this node needs attention; empty if healthy (protocols.health).
+    """Return the reasons why this node needs attention; empty if healthy (protocols.member.health).
 
     Used for status, exit codes and logs. The watchdog is less strict: see node.daemon.monitoring.liveness.
     """

@@ -23,8 +23,8 @@ from murmura.node.stored.exports.destination import file_stem
 from murmura.node.stored.run.join_command import JoinCommand
 from murmura.node.stored.status_view.notices import abridged
 from murmura.node.stored.status_view.view import StatusView, view_of
-from murmura.protocols.answers import answers_text
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.learning.answers import answers_text
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.protocols.shown import counted, duration, shown
 from murmura.swarm.mode import Progress
 

@@ -25,11 +25,15 @@ from murmura.node.stored.history.contributions import (
 from murmura.node.stored.history.participants import read_attendance, write_attendance
 from murmura.node.stored.lifetime import Work, totals, work_elsewhere, work_of
 from murmura.node.stored.run.siblings import read_siblings
-from murmura.protocols.contributions.ledger import ENTRIES_MAX, LedgerState, Terms
-from murmura.protocols.contributions.pace import Pace
-from murmura.protocols.contributions.report import REPORTED_MAX, ContributionsReport, summarize
 from murmura.protocols.ids import PeerID
-from murmura.protocols.invite import check_address
+from murmura.protocols.member.contributions.ledger import ENTRIES_MAX, LedgerState, Terms
+from murmura.protocols.member.contributions.pace import Pace
+from murmura.protocols.member.contributions.report import (
+    REPORTED_MAX,
+    ContributionsReport,
+    summarize,
+)
+from murmura.protocols.network.invite import check_address
 from murmura.protocols.run.public import DetailedStatus
 from murmura.protocols.status.node import named_sections
 from murmura.protocols.status.services import ContributionsSection

@@ -24,12 +24,12 @@ from murmura.node.stored.run.begun import StartMarker
 from murmura.node.stored.run.join_command import JoinCommand, join_command
 from murmura.node.stored.run.membership import Membership
 from murmura.node.stored.run_file.file_places import with_model_folder
-from murmura.protocols.amendments.chain import Chain
-from murmura.protocols.contributions.ledger import Ledger
-from murmura.protocols.contributions.report import ContributionsReport
 from murmura.protocols.frames import Limits
-from murmura.protocols.health import Health
 from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.member.contributions.ledger import Ledger
+from murmura.protocols.member.contributions.report import ContributionsReport
+from murmura.protocols.member.health import Health
+from murmura.protocols.owner.amendments.chain import Chain
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Progress
 from murmura.swarm.runtime.calls import Caller

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import asdict
 
 from murmura.node.daemon.participation.participation import Participation
-from murmura.protocols.replies import SOFTWARE_VERSION
 from murmura.protocols.run.leaving import LEAVING
 from murmura.protocols.run.public import DetailedStatus, PublicStatus
+from murmura.protocols.wire.replies import SOFTWARE_VERSION
 
 
 def public_status(participation: Participation) -> PublicStatus:

@@ -26,9 +26,9 @@ from murmura.node.machine.p2pd.host import P2pdHost
 from murmura.node.machine.p2pd.memory import transport_limit_bytes
 from murmura.node.machine.p2pd.process import P2pdOptions
 from murmura.node.machine.rented import with_mapped_port
-from murmura.protocols.addresses import is_open
-from murmura.protocols.codes import CodeError
-from murmura.protocols.relay_access import (
+from murmura.protocols.network.addresses import is_open
+from murmura.protocols.network.codes import CodeError
+from murmura.protocols.network.relay_access import (
     ADDRESSES_MAX,
     SECRET_BYTES,
     RelayLocation,

@@ -9,11 +9,11 @@ from murmura.node.machine.p2pd.relay import Relay
 from murmura.node.machine.reachability.introducer import DirectPeers, Introducer
 from murmura.node.machine.reachability.reaching import DialBack
 from murmura.node.machine.reachability.rpcs import INTRODUCE, REACH, ROOM
-from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Host
-from murmura.protocols.relay_access import RELAY_PUNCH_SERVICE, RelayToken, RoomReply, Rooms
-from murmura.protocols.replies import ErrorReply, Hello
+from murmura.protocols.network.relay_access import RELAY_PUNCH_SERVICE, RelayToken, RoomReply, Rooms
+from murmura.protocols.wire.handshake import check_hello, protocol_of
+from murmura.protocols.wire.ports import Host
+from murmura.protocols.wire.replies import ErrorReply, Hello
 from murmura.swarm.runtime.calls import (
     Caller,
     Guard,

@@ -15,22 +15,22 @@ from murmura.node.errors import ControlError
 from murmura.node.machine.host.files import Writer, write_atomically
 from murmura.node.machine.host.identity import verify_signature
 from murmura.node.stored.run.membership import Membership
-from murmura.protocols.allowlist import (
+from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.frames import Limits, unpack_untrusted
+from murmura.protocols.ids import PeerID
+from murmura.protocols.member.allowlist import (
     ALLOWED_MAX,
     ALLOWLIST_SERVICE,
     Introduction,
     SignedAllowlist,
     new_list,
 )
-from murmura.protocols.amendments.amendment import Access
-from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.formats import plain
-from murmura.protocols.frames import Limits, unpack_untrusted
-from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Host, Signer
-from murmura.protocols.replies import Hello
+from murmura.protocols.owner.amendments.amendment import Access
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.protocols.status.services import AllowlistSection
+from murmura.protocols.wire.formats import plain
+from murmura.protocols.wire.ports import Host, Signer
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Guard, Incoming, Rates
 from murmura.swarm.runtime.calls.endpoints import Endpoints
 from murmura.swarm.runtime.calls.rpc import Rpc

@@ -14,15 +14,15 @@ import trio
 
 from murmura.node.machine.banning import Banning
 from murmura.node.machine.host.identity import verify_signature
-from murmura.protocols.bans import BANS_MAX
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.formats import EMPTY, plain
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.ports import Host
-from murmura.protocols.records import run_key as key_of_run
+from murmura.protocols.member.bans import BANS_MAX
+from murmura.protocols.network.records import run_key as key_of_run
 from murmura.protocols.schema import Size
 from murmura.protocols.status.services import KnownSection
 from murmura.protocols.verification.evidence import EVIDENCE_BYTES_MAX, Proven, examine_untrusted
+from murmura.protocols.wire.formats import EMPTY, plain
+from murmura.protocols.wire.ports import Host
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Rates
 from murmura.swarm.runtime.calls.endpoints import SHORT, TINY, Endpoints
 from murmura.swarm.runtime.calls.rpc import Rpc

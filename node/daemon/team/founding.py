@@ -20,11 +20,11 @@ from murmura.node.modes import info_of
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.node.stored.team.followers import followers_of, followers_text
 from murmura.node.stored.team.store import Queued, Teams
-from murmura.protocols.allowlist import ALLOWED_MAX
-from murmura.protocols.amendments.amendment import Access
-from murmura.protocols.invite import RUN_KEY_BYTES
+from murmura.protocols.member.allowlist import ALLOWED_MAX
+from murmura.protocols.network.invite import RUN_KEY_BYTES
+from murmura.protocols.owner.amendments.amendment import Access
+from murmura.protocols.owner.team.announcement import Announcement, EarlierRun, team_key, with_run
 from murmura.protocols.run.traits import Feature
-from murmura.protocols.team.announcement import Announcement, EarlierRun, team_key, with_run
 
 log = logging.getLogger(__name__)
 

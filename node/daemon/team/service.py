@@ -1,4 +1,4 @@
-"""The service that drives `protocols.team.member`. It works before a node has joined its run."""
+"""The service that drives `protocols.owner.team.member`. It works before a node has joined its run."""
 
 from __future__ import annotations
 
@@ -20,21 +20,14 @@ from murmura.node.stored.amendments.store import inherit_access
 from murmura.node.stored.run.versions import read_version
 from murmura.node.stored.team.store import ADDRESSES_MAX, Entered, Queued, RunSettings, Team, Teams
 from murmura.node.stored.team.succession import succeeding_team
-from murmura.protocols.amendments.chain import BYTES_MAX, Signed
 from murmura.protocols.core import ContactsFound, Received, Send
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.formats import plain
 from murmura.protocols.frames import Limits
-from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import PeerID
-from murmura.protocols.invite import check_address, invite_from_text
-from murmura.protocols.ports import PeerUnreachableError
-from murmura.protocols.replies import ErrorReply, Hello
-from murmura.protocols.run import run_from_canonical_bytes_untrusted
-from murmura.protocols.shown import shown
-from murmura.protocols.status.services import TeamSection
-from murmura.protocols.team.announcement import Announcement, content_of, team_key
-from murmura.protocols.team.member import (
+from murmura.protocols.network.invite import check_address, invite_from_text
+from murmura.protocols.owner.amendments.chain import BYTES_MAX, Signed
+from murmura.protocols.owner.team.announcement import Announcement, content_of, team_key
+from murmura.protocols.owner.team.member import (
     SERVICE,
     Effect,
     Enter,
@@ -45,6 +38,13 @@ from murmura.protocols.team.member import (
     Question,
     Reply,
 )
+from murmura.protocols.run import run_from_canonical_bytes_untrusted
+from murmura.protocols.shown import shown
+from murmura.protocols.status.services import TeamSection
+from murmura.protocols.wire.formats import plain
+from murmura.protocols.wire.handshake import check_hello, protocol_of
+from murmura.protocols.wire.ports import PeerUnreachableError
+from murmura.protocols.wire.replies import ErrorReply, Hello
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Service
 from murmura.swarm.runtime.calls.rpc import Rpc
 

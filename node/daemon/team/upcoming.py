@@ -11,9 +11,9 @@ import trio
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.identity import verify_signature
 from murmura.node.stored.team.store import Queued
-from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
-from murmura.protocols.team.upcoming import NAME_MAX, SERVICE, QueueQuestion, Upcoming
+from murmura.protocols.owner.team.upcoming import NAME_MAX, SERVICE, QueueQuestion, Upcoming
+from murmura.protocols.wire.formats import plain
 from murmura.swarm.runtime.calls import CALL_FAILURES, Incoming
 from murmura.swarm.runtime.calls.endpoints import SHORT
 from murmura.swarm.runtime.calls.rpc import Rpc

@@ -12,7 +12,7 @@ from murmura.node.modes import info_of
 from murmura.node.stored.run.siblings import read_siblings
 from murmura.node.stored.run_file.file_places import TEXT
 from murmura.node.stored.run_file.reading import options_of, refused_pattern
-from murmura.protocols.invite import check_address
+from murmura.protocols.network.invite import check_address
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions

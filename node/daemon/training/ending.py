@@ -15,7 +15,7 @@ from murmura.node.modes import info_of
 from murmura.node.stored.checkpoints.judged import judged_inventory
 from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.node.stored.exports.destination import fingerprint, guard_for
-from murmura.protocols.export_guard import ExportGuard, LesserModelError
+from murmura.protocols.models.export_guard import ExportGuard, LesserModelError
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Concluding, ExportRefusedError, Mode, Progress
 from murmura.swarm.mode_info import GUARD, ExportOptions

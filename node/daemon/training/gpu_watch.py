@@ -17,7 +17,11 @@ from murmura.node.machine.host.gpu_memory import measure_free_bytes
 from murmura.node.machine.host.gpus import Gpu, installed_gpus, remedy, torch_build
 from murmura.node.machine.machine import Machine
 from murmura.node.stored.forecast.memory import fits_gpu, gpu_shortage
-from murmura.protocols.gpu_recovery import has_memory_returned, restart_wait_s, restarts_in_a_row
+from murmura.protocols.member.gpu_recovery import (
+    has_memory_returned,
+    restart_wait_s,
+    restarts_in_a_row,
+)
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import duration
 from murmura.protocols.status.services import GpuSection

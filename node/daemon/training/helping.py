@@ -21,17 +21,17 @@ from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.machine.machine import Machine
 from murmura.node.services import ServiceGroup
 from murmura.node.stored.run.membership import Membership
-from murmura.protocols.formats import Format, plain
-from murmura.protocols.helping import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.member.helping import (
     BEGIN_SERVICE,
     Beginning,
     BeginReply,
     BeginRequest,
     begin_reply_untrusted,
 )
-from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Host
 from murmura.protocols.status.mode import ProgressStatus
+from murmura.protocols.wire.formats import Format, plain
+from murmura.protocols.wire.ports import Host
 from murmura.swarm.mode import Progress
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming
 from murmura.swarm.runtime.calls.endpoints import TINY

@@ -11,7 +11,7 @@ from murmura.node.modes import info_of
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.node.stored.run.membership import Membership
-from murmura.protocols.records import run_key
+from murmura.protocols.network.records import run_key
 
 _PATIENCE_S: Final = 30.0
 _LOOK_S: Final = 0.5

@@ -48,14 +48,14 @@ from murmura.node.stored.history.model_card import write_credits
 from murmura.node.stored.replacing import keep_edits
 from murmura.node.stored.run_file.file_places import text_from_members
 from murmura.node.stored.run_file.reading import check_node_options, options_of, refused_pattern
-from murmura.protocols.divergence import HALTED
-from murmura.protocols.export_guard import LesserModelError
+from murmura.protocols.learning.divergence import HALTED
+from murmura.protocols.learning.validation import best_model_warnings
+from murmura.protocols.models.export_guard import LesserModelError
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.judging import loss_limits, result_problem
 from murmura.protocols.run.overfitting import Overfitting
 from murmura.protocols.run.traits import Feature
 from murmura.protocols.status.mode import TrainingSection, ValidationStatus
-from murmura.protocols.validation import best_model_warnings
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.model_files.cache_folder import (
     QUANTIZED,

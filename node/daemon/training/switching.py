@@ -18,7 +18,7 @@ from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.training.building import mode_of
 from murmura.node.daemon.training.service import TrainingService
 from murmura.node.errors import NodeError
-from murmura.protocols.amendments.chain import Chain
+from murmura.protocols.owner.amendments.chain import Chain
 
 log = logging.getLogger(__name__)
 

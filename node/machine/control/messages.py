@@ -18,7 +18,7 @@ import msgpack
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.schema import SchemaError, Size, decode, encode
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.wire.untrusted import decode_untrusted
 
 LENGTH: Final = struct.Struct("<I")
 REQUEST_BYTES_MAX: Final = 64 * 1024

@@ -35,8 +35,7 @@ from murmura.node.machine.dht.messages import (
 from murmura.node.machine.dht.record_cache import RecordCache
 from murmura.node.services import STEADY_S, backoff_s
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import DirectoryRecord, Signer, VerifySignature
-from murmura.protocols.records import (
+from murmura.protocols.network.records import (
     Author,
     RecordRefusedError,
     Statement,
@@ -44,6 +43,7 @@ from murmura.protocols.records import (
     open_record_untrusted,
 )
 from murmura.protocols.status.services import DirectorySection
+from murmura.protocols.wire.ports import DirectoryRecord, Signer, VerifySignature
 
 log = logging.getLogger(__name__)
 
@@ -99,7 +99,7 @@ class _Announcement:
 
 
 class DhtDirectory:
-    """Implements protocols.ports.Directory and node.services.Service.
+    """Implements protocols.wire.ports.Directory and node.services.Service.
 
     Args:
       p2pd_socket: p2pd's control socket.

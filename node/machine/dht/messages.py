@@ -18,9 +18,9 @@ import msgpack
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
-from murmura.protocols.records import RECORD_BYTES_MAX
+from murmura.protocols.network.records import RECORD_BYTES_MAX
 from murmura.protocols.schema import Natural, Range, Size, encode
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.wire.untrusted import decode_untrusted
 
 LENGTH: Final = struct.Struct("<I")
 RECORDS_MAX: Final = 1024
@@ -136,9 +136,9 @@ class Statistics:
     """Records stored here, for all owners."""
     record_bytes: Natural
     refused_stores: Annotated[dict[str, Natural], Size(0, 64)]
-    """Rejected store requests, by `protocols.records.Refusal`."""
+    """Rejected store requests, by `protocols.network.records.Refusal`."""
     refused_reads: Annotated[dict[str, Natural], Size(0, 64)]
-    """Rejected lookup results, by `protocols.records.Refusal`."""
+    """Rejected lookup results, by `protocols.network.records.Refusal`."""
 
 
 Question: TypeAlias = Meet | Store | LookUp | LookUpFirst | LookUpRest | AskStatistics

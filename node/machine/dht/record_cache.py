@@ -6,8 +6,8 @@ from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from murmura.protocols.ports import DirectoryRecord
-from murmura.protocols.records import Statement, is_of_now, live_records
+from murmura.protocols.network.records import Statement, is_of_now, live_records
+from murmura.protocols.wire.ports import DirectoryRecord
 
 KEYS_MAX: Final = 1024
 """LRU limit. A node looks up tens of keys; beam search over a large expert grid, hundreds."""

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.records import SKEW_S_MAX
+from murmura.protocols.network.records import SKEW_S_MAX
 
 SKEW_MAX_S: Final = SKEW_S_MAX
 """The skew at which peers reject our records, or we reject theirs. Less is harmless."""

@@ -35,13 +35,13 @@ from murmura.node.machine.host.paths import (
     default_state_dir,
 )
 from murmura.node.machine.host.toml_file import TomlFile, read_toml_file
-from murmura.protocols.addresses import announce_problem, is_public, listen_problem
-from murmura.protocols.invite import dial_problem
-from murmura.protocols.names import MachineName, name_problem
-from murmura.protocols.pausing import hours_from_text
-from murmura.protocols.relay_access import NO_RELAY, token_from_text
+from murmura.protocols.member.names import MachineName, name_problem
+from murmura.protocols.member.pausing import hours_from_text
+from murmura.protocols.network.addresses import announce_problem, is_public, listen_problem
+from murmura.protocols.network.invite import dial_problem
+from murmura.protocols.network.relay_access import NO_RELAY, token_from_text
+from murmura.protocols.network.stun import server_from_text
 from murmura.protocols.schema import Range, SchemaError, Size, decode
-from murmura.protocols.stun import server_from_text
 from murmura.swarm.runtime.hosting.device_names import device_names, setting_problem
 from murmura.swarm.runtime.hosting.speedups import Speedups
 
@@ -141,7 +141,7 @@ class NodeConfig:
     traffic_gb_month: Annotated[float, Range(0.001, 1e9)] | None = None
     """Pause once this much has been sent and received in a calendar month."""
     relay: bool = True
-    """Carry connections of members that cannot dial each other, within `upload_mbit_s` (protocols.relaying)."""
+    """Carry connections of members that cannot dial each other, within `upload_mbit_s` (protocols.network.relaying)."""
     relay_token: Annotated[str, Size(0, 4096)] = field(default="", metadata=SECRET)
     """The token of a `murmura relay`, for a run whose invite names none. `off` uses no such relay."""
     public_ip: Annotated[str, Size(0, 64)] = ""

@@ -25,7 +25,7 @@ _MODE: Final = 0o600
 
 
 class Identity:
-    """Implements protocols.ports.Signer with the node's own key."""
+    """Implements protocols.wire.ports.Signer with the node's own key."""
 
     def __init__(self, seed: bytes) -> None:
         self._key = Ed25519PrivateKey.from_private_bytes(seed)

@@ -12,9 +12,9 @@ from typing import Final
 import msgpack
 
 from murmura.node.machine.host.files import Writer, write_atomically
-from murmura.protocols.allowance import Usage
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.member.allowance import Usage
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.protocols.status.services import AllowanceStatus
 from murmura.swarm.runtime.calls import Rates

@@ -1,4 +1,4 @@
-"""Polls the cloud for preemption notices and drains on one: the I/O for `protocols.notices`.
+"""Polls the cloud for preemption notices and drains on one: the I/O for `protocols.member.notices`.
 
 Active only if the firmware or the settings name a cloud. A metadata server that hangs, fails or
 redirects is reported in `status` and ties up one thread; the node keeps running.
@@ -17,7 +17,7 @@ import trio
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.lifecycle.state import NodeLifecycle
-from murmura.protocols.notices import (
+from murmura.protocols.member.notices import (
     ADDRESS,
     ANSWER_BYTES_MAX,
     Cloud,

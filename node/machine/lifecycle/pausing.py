@@ -1,4 +1,4 @@
-"""The I/O for `protocols.pausing`: clocks, CPU load, the persisted pause and its effects.
+"""The I/O for `protocols.member.pausing`: clocks, CPU load, the persisted pause and its effects.
 
 To pause, a training node drains and re-executes itself (`node.daemon.assembly.daemon`), the only way to
 release all memory and the device. It then reads the pause file, rejoins and defers training.
@@ -32,7 +32,7 @@ from murmura.node.machine.lifecycle.allowance import Allowance
 from murmura.node.machine.lifecycle.state import NodeLifecycle
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
-from murmura.protocols.pausing import Facts, Kept, Pausing, hours_from_text
+from murmura.protocols.member.pausing import Facts, Kept, Pausing, hours_from_text
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.protocols.status.services import AllowanceStatus, PausingSection
 from murmura.swarm.runtime.system.readings import cores_busy, on_battery

@@ -1,4 +1,4 @@
-"""The I/O for `protocols.lifecycle`: supplies the clock and executes the core's decisions."""
+"""The I/O for `protocols.member.lifecycle`: supplies the clock and executes the core's decisions."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Callable
 import trio
 
 from murmura.node.machine.host.logs import DETAIL
-from murmura.protocols.lifecycle import (
+from murmura.protocols.member.lifecycle import (
     Drain,
     DrainAsked,
     Drained,

@@ -38,7 +38,7 @@ from murmura.node.machine.p2pd.control_pb2 import (
 )
 from murmura.node.machine.p2pd.framing import MessageTooLongError, decode_length, encode_delimited
 from murmura.protocols.ids import PeerID
-from murmura.protocols.invite import Invite
+from murmura.protocols.network.invite import Invite
 from murmura.protocols.status.remote import RemoteStatus
 
 START_S: Final = 60.0

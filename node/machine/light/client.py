@@ -53,7 +53,7 @@ from murmura.node.machine.light.question import (
     report,
 )
 from murmura.protocols.ids import PeerID
-from murmura.protocols.invite import Invite
+from murmura.protocols.network.invite import Invite
 from murmura.protocols.run.public import PublicStatus
 
 T = TypeVar("T")

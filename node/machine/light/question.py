@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from murmura.node.errors import ConfigError, UnavailableError
 from murmura.node.machine.host.clock import unix_s
-from murmura.protocols.contributions.report import REPORT_BYTES_MAX, summarize
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import (
     PREFIX_BYTES,
@@ -21,15 +20,9 @@ from murmura.protocols.frames import (
     decode_prefix_untrusted,
     encode_frame,
 )
-from murmura.protocols.handshake import (
-    decode_error_reply_untrusted,
-    decode_welcome_untrusted,
-    protocol_of,
-    with_proof,
-)
 from murmura.protocols.ids import PeerID
-from murmura.protocols.invite import Invite, InviteError, check_address, invite_from_text
-from murmura.protocols.replies import Hello
+from murmura.protocols.member.contributions.report import REPORT_BYTES_MAX, summarize
+from murmura.protocols.network.invite import Invite, InviteError, check_address, invite_from_text
 from murmura.protocols.run.public import (
     CONTRIBUTIONS_REQUEST,
     STATUS_SERVICE,
@@ -39,6 +32,13 @@ from murmura.protocols.run.public import (
 )
 from murmura.protocols.schema import encode
 from murmura.protocols.status.remote import RemoteDetails, RemoteStatus
+from murmura.protocols.wire.handshake import (
+    decode_error_reply_untrusted,
+    decode_welcome_untrusted,
+    protocol_of,
+    with_proof,
+)
+from murmura.protocols.wire.replies import Hello
 
 DEADLINE_S: Final = 10.0
 """Timeout of a whole query. A node across the world needs about 7 round trips, or 2 s."""

@@ -18,8 +18,8 @@ from multiaddr import Multiaddr
 from multiaddr.exceptions import Error as MultiaddrError
 
 from murmura.node.errors import BusyError, ConfigError, NodeError
-from murmura.protocols.addresses import host_of, is_public, with_announced_ports
 from murmura.protocols.ids import PeerID
+from murmura.protocols.network.addresses import host_of, is_public, with_announced_ports
 
 _UNIX_CODE: Final = 400
 

@@ -35,7 +35,7 @@ from murmura.node.machine.p2pd.control_pb2 import (
 from murmura.node.machine.p2pd.framing import MessageTooLongError, decode_length, encode_delimited
 from murmura.node.machine.p2pd.sockets import P2pdStream, UnixStream
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Notice, StreamClosedError
+from murmura.protocols.wire.ports import Notice, StreamClosedError
 
 MESSAGE_BYTES_MAX: Final = 4 << 20
 """The largest control messages are 1,000-peer lists (200 kB) and GossipSub messages (1 MB)."""

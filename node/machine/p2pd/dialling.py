@@ -17,8 +17,8 @@ import trio
 from murmura.node.machine.p2pd.addresses import address_to_bytes, is_relayed
 from murmura.node.machine.p2pd.client import ControlClient, P2pdGoneError, P2pdRefusedError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import PeerUnreachableError
-from murmura.protocols.relaying import relays_between
+from murmura.protocols.network.relaying import relays_between
+from murmura.protocols.wire.ports import PeerUnreachableError
 
 DIRECT_S: Final = 0.3
 """Most round trips take less."""

@@ -10,7 +10,7 @@ from google.protobuf.message import DecodeError, Message
 from murmura.node.machine.p2pd.framing import MessageTooLongError, decode_length, encode_delimited
 from murmura.node.machine.p2pd.hop_pb2 import HopMessage, RelayPeer, StopMessage
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Stream, StreamClosedError
+from murmura.protocols.wire.ports import Stream, StreamClosedError
 
 HOP: Final = "/libp2p/circuit/relay/0.2.0/hop"
 """The protocol from a circuit's source to the relay."""

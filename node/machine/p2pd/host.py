@@ -41,10 +41,10 @@ from murmura.node.machine.p2pd.overlay import overlay_addresses, overlay_interfa
 from murmura.node.machine.p2pd.process import P2pdOptions, P2pdProcess, P2pdStartError, running_p2pd
 from murmura.node.machine.p2pd.pubsub import Inbox, listen_to_topic
 from murmura.node.machine.p2pd.sockets import P2pdStream, UnixStream
-from murmura.protocols.addresses import is_open
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import (
+from murmura.protocols.network.addresses import is_open
+from murmura.protocols.wire.ports import (
     Notice,
     NotServedError,
     PeerUnreachableError,
@@ -86,7 +86,7 @@ DISCONNECTS_MAX: Final = 3
 
 
 class P2pdHost:
-    """Implements protocols.ports.Host. Made by `open`; used from one event loop."""
+    """Implements protocols.wire.ports.Host. Made by `open`; used from one event loop."""
 
     def __init__(
         self, options: P2pdOptions, peer_id: PeerID, nursery: trio.Nursery, listener: socket.socket

@@ -14,7 +14,7 @@ import trio
 from murmura.node.machine.p2pd.client import accept_stream
 from murmura.node.machine.p2pd.sockets import UnixStream
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import StreamClosedError, StreamHandler
+from murmura.protocols.wire.ports import StreamClosedError, StreamHandler
 
 log = logging.getLogger(__name__)
 

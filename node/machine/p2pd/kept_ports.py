@@ -16,9 +16,9 @@ import msgpack
 from murmura.node.errors import NodeError
 from murmura.node.machine.host.files import write_atomically
 from murmura.node.machine.p2pd.addresses import check_can_listen, with_port_of
-from murmura.protocols.addresses import address_problem
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.network.addresses import address_problem
 
 log = logging.getLogger(__name__)
 

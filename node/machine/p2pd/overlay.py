@@ -13,7 +13,7 @@ from typing import Final
 
 import psutil
 
-from murmura.protocols.addresses import host_of
+from murmura.protocols.network.addresses import host_of
 
 _TAILSCALE: Final = ipaddress.IPv4Network("100.64.0.0/10")
 """Its interfaces have a single address, and routes for the rest of this range."""

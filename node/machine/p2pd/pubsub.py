@@ -16,7 +16,7 @@ from murmura.node.machine.p2pd.client import (
     read_notice,
 )
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Notice, StreamClosedError
+from murmura.protocols.wire.ports import Notice, StreamClosedError
 
 log = logging.getLogger(__name__)
 

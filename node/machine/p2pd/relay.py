@@ -25,9 +25,9 @@ from murmura.node.machine.p2pd.hop import (
 )
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Host, PeerUnreachableError, Stream, StreamClosedError
-from murmura.protocols.relaying import Circuits, RelayLimits, Verdict
+from murmura.protocols.network.relaying import Circuits, RelayLimits, Verdict
 from murmura.protocols.status.node import RelayingStatus
+from murmura.protocols.wire.ports import Host, PeerUnreachableError, Stream, StreamClosedError
 from murmura.swarm.runtime.calls import Guard, Rates
 from murmura.swarm.runtime.calls.rates import TokenBucket
 

@@ -15,7 +15,7 @@ from typing import Final
 import trio
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Buffer, StreamClosedError
+from murmura.protocols.wire.ports import Buffer, StreamClosedError
 
 TURN_BYTES: Final = 1 << 20
 """Bytes transferred without yielding to other tasks: 0.2 to 0.5 ms."""
@@ -112,7 +112,7 @@ class UnixStream:
 
 
 class P2pdStream(UnixStream):
-    """Implements protocols.ports.Stream over the socket that p2pd pipes to the peer."""
+    """Implements protocols.wire.ports.Stream over the socket that p2pd pipes to the peer."""
 
     def __init__(
         self, sock: socket.socket, peer: PeerID, origin: str = "", *, relayed: bool = False

@@ -14,8 +14,8 @@ import trio
 
 from murmura.node.machine.machine import Machine
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import PeerUnreachableError
 from murmura.protocols.status.services import ConnectionsSection
+from murmura.protocols.wire.ports import PeerUnreachableError
 from murmura.swarm.runtime.system.calls import slept_s
 
 log = logging.getLogger(__name__)

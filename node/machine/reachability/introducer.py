@@ -8,7 +8,12 @@ from typing import Final, TypeAlias
 
 from murmura.node.machine.reachability.rpcs import INTRODUCE, PUNCH
 from murmura.protocols.ids import PeerID
-from murmura.protocols.punching import IntroduceReply, IntroduceRequest, PunchRequest, addresses_at
+from murmura.protocols.network.punching import (
+    IntroduceReply,
+    IntroduceRequest,
+    PunchRequest,
+    addresses_at,
+)
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
 
 ASK_S: Final = 2.0

@@ -12,8 +12,7 @@ from murmura.node.machine.machine import Machine
 from murmura.node.machine.reachability.introducer import ASK_S, QUIET_S, Introducer
 from murmura.node.machine.reachability.rpcs import INTRODUCE, PUNCH
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import PeerUnreachableError
-from murmura.protocols.punching import (
+from murmura.protocols.network.punching import (
     INTRODUCERS,
     PUNCH_SERVICE,
     IntroduceRequest,
@@ -23,8 +22,9 @@ from murmura.protocols.punching import (
     begins,
     ports_of,
 )
-from murmura.protocols.relaying import relays_between
+from murmura.protocols.network.relaying import relays_between
 from murmura.protocols.status.services import PunchingSection
+from murmura.protocols.wire.ports import PeerUnreachableError
 from murmura.swarm.runtime.calls import CALL_FAILURES, Answer, Caller, CallError, Incoming, Refusal
 
 LOOK_S: Final = 2.0

@@ -14,9 +14,16 @@ from murmura.node.machine.machine import Machine
 from murmura.node.machine.public_address import maps_port
 from murmura.node.machine.reachability.introducer import DirectPeers
 from murmura.node.machine.reachability.rpcs import REACH
-from murmura.protocols.addresses import host_of, is_open, is_public
 from murmura.protocols.ids import PeerID
-from murmura.protocols.reach import NO_WAY_IN, PORTS_MAX, ReachReply, ReachRequest, Way, reach_from
+from murmura.protocols.network.addresses import host_of, is_open, is_public
+from murmura.protocols.network.reach import (
+    NO_WAY_IN,
+    PORTS_MAX,
+    ReachReply,
+    ReachRequest,
+    Way,
+    reach_from,
+)
 from murmura.protocols.status.services import ServiceSection
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
 

@@ -12,11 +12,11 @@ import trio
 from murmura.node.machine.machine import Machine
 from murmura.node.machine.reachability.punching import Punching
 from murmura.node.machine.reachability.rpcs import ROOM
-from murmura.protocols.addresses import is_open
 from murmura.protocols.ids import PeerID
-from murmura.protocols.relay_access import RELAY_PUNCH_SERVICE, RelayPass
-from murmura.protocols.replies import ErrorReply, Hello
+from murmura.protocols.network.addresses import is_open
+from murmura.protocols.network.relay_access import RELAY_PUNCH_SERVICE, RelayPass
 from murmura.protocols.status.services import RelayLinkSection
+from murmura.protocols.wire.replies import ErrorReply, Hello
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, CallError, Service
 from murmura.swarm.runtime.calls.endpoints import SHORT
 

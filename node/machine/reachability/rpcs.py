@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from murmura.protocols.formats import EMPTY, Format
-from murmura.protocols.punching import (
+from murmura.protocols.network.punching import (
     INTRODUCE_SERVICE,
     PUNCH_SERVICE,
     introduce_reply_untrusted,
@@ -13,8 +12,13 @@ from murmura.protocols.punching import (
     punch_reply_untrusted,
     punch_request_untrusted,
 )
-from murmura.protocols.reach import REACH_SERVICE, reach_reply_untrusted, reach_request_untrusted
-from murmura.protocols.relay_access import ROOM_SERVICE, room_reply_untrusted
+from murmura.protocols.network.reach import (
+    REACH_SERVICE,
+    reach_reply_untrusted,
+    reach_request_untrusted,
+)
+from murmura.protocols.network.relay_access import ROOM_SERVICE, room_reply_untrusted
+from murmura.protocols.wire.formats import EMPTY, Format
 from murmura.swarm.runtime.calls.endpoints import TINY
 from murmura.swarm.runtime.calls.rpc import Rpc
 

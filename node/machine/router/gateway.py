@@ -10,7 +10,7 @@ from typing import Final, Protocol
 
 import trio
 
-from murmura.protocols.nat_pmp import PORT, Lease
+from murmura.protocols.network.nat_pmp import PORT, Lease
 from murmura.swarm.runtime.system.routes import gateway_address
 
 LEASE_S: Final = 3600

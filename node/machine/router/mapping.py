@@ -16,8 +16,8 @@ from murmura.node.machine.host.logs import DISPLAY
 from murmura.node.machine.router.gateway import Gateway, PortTakenError, Router, RouterError
 from murmura.node.machine.router.nat_pmp import NatPmpRouter
 from murmura.node.machine.router.upnp import upnp_routers
-from murmura.protocols.addresses import is_public
-from murmura.protocols.nat_pmp import Lease
+from murmura.protocols.network.addresses import is_public
+from murmura.protocols.network.nat_pmp import Lease
 
 log = logging.getLogger(__name__)
 

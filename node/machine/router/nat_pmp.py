@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from murmura.node.machine.router.gateway import LEASE_S, RouterError
-from murmura.protocols import nat_pmp
+from murmura.protocols.network import nat_pmp
 
 _WAITS_S: Final = (0.25, 0.5)
 """The start of the RFC's sequence. A router that is slower gets its turn in the next attempt."""

@@ -12,8 +12,8 @@ import h11
 import trio
 
 from murmura.node.machine.router.gateway import LEASE_S, Gateway, PortTakenError, RouterError
-from murmura.protocols import upnp
-from murmura.protocols.nat_pmp import Lease
+from murmura.protocols.network import upnp
+from murmura.protocols.network.nat_pmp import Lease
 
 _SEARCH_WAITS_S: Final = (0.5, 1.25)
 """A router delays its reply by up to a second."""

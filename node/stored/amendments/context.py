@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from murmura.node.stored.run.versions import read_version
-from murmura.protocols.amendments.amendment import STATED_CONTEXT
-from murmura.protocols.amendments.chain import Chain
+from murmura.protocols.owner.amendments.amendment import STATED_CONTEXT
+from murmura.protocols.owner.amendments.chain import Chain
 from murmura.swarm.inputs.data.corpus.opening import longest_cached_conversation
 from murmura.swarm.inputs.data.corpus.survey import DEFAULT_LIMITS, Limits
 from murmura.swarm.inputs.model_files.folder import CONFIG, read_json

@@ -11,9 +11,9 @@ from typing import Final
 
 from murmura.node.errors import ConfigError
 from murmura.node.modes import info_of
-from murmura.protocols.amendments.disks import Furthest
-from murmura.protocols.amendments.standing import Standing
 from murmura.protocols.ids import PeerID
+from murmura.protocols.owner.amendments.disks import Furthest
+from murmura.protocols.owner.amendments.standing import Standing
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted
 

@@ -26,18 +26,18 @@ from murmura.node.stored.amendments.text import stage_own_text
 from murmura.node.stored.amendments.weights import Daemon, Rewind, capture, capture_any
 from murmura.node.stored.history.participants import participants
 from murmura.node.stored.run.membership import kept_addresses
-from murmura.protocols.allowlist import ALLOWED_MAX
-from murmura.protocols.amendments.amendment import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.member.allowlist import ALLOWED_MAX
+from murmura.protocols.owner.amendments.amendment import (
     CONTINUE,
     STATED_CONTEXT,
     Access,
     Amendment,
     Phase,
 )
-from murmura.protocols.amendments.chain import Chain
-from murmura.protocols.amendments.disks import Furthest
-from murmura.protocols.amendments.standing import Standing
-from murmura.protocols.ids import PeerID
+from murmura.protocols.owner.amendments.chain import Chain
+from murmura.protocols.owner.amendments.disks import Furthest
+from murmura.protocols.owner.amendments.standing import Standing
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec, RunSpec
 from murmura.protocols.run.traits import Feature
 from murmura.protocols.shown import counted
@@ -99,7 +99,7 @@ class Drafter:
       daemon: None if the node is stopped.
       members: the peers that this node knows to take part.
       standings: this node's, and those of the members that it can reach.
-      permit: lets this node hold the run; see `protocols.amendments.hold`.
+      permit: lets this node hold the run; see `protocols.owner.amendments.hold`.
       furthest: what the members of a pipeline have stored.
       check_fits: raises ConfigError if this machine lacks the memory for a run.
     """

@@ -11,8 +11,8 @@ from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.modes import info_of
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.amendments.weights import Daemon, store_by_hash
-from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.owner.amendments.amendment import Recut
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import decode
 from murmura.protocols.shown import counted, shown

@@ -8,9 +8,9 @@ from murmura.node.errors import NotRunningError
 from murmura.node.machine.control.client import open_control
 from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.amendments.weights import Daemon
-from murmura.protocols.amendments.disks import Furthest
-from murmura.protocols.amendments.standing import Standing, Survey
 from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.owner.amendments.disks import Furthest
+from murmura.protocols.owner.amendments.standing import Standing, Survey
 from murmura.protocols.schema import decode
 
 _SILENCE_S: Final = 60.0

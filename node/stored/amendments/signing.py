@@ -16,10 +16,10 @@ from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.amendments.weights import Daemon
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.protocols.amendments.chain import Chain, Signed
-from murmura.protocols.amendments.hold import permit_statement
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
+from murmura.protocols.owner.amendments.chain import Chain, Signed
+from murmura.protocols.owner.amendments.hold import permit_statement
 from murmura.protocols.schema import SchemaError
 from murmura.protocols.status.node import NodeStatus
 

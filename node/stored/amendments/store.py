@@ -25,10 +25,10 @@ from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.modes import info_of
 from murmura.node.stored.run.disk import EARLIER
 from murmura.node.stored.run_file.file_places import OWN_TEXT, TEXT
-from murmura.protocols.amendments.amendment import Access
-from murmura.protocols.amendments.chain import Chain, Links
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.owner.amendments.amendment import Access
+from murmura.protocols.owner.amendments.chain import Chain, Links
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import Range, SchemaError, decode, encode
 from murmura.swarm.runtime.state.best_files import (

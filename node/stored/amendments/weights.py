@@ -13,7 +13,7 @@ from murmura.node.errors import NodeError
 from murmura.node.machine.host.paths import make_private_dir
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.checkpoints.judged import judged_inventory
-from murmura.protocols.model_standing import Judge, without_evidence
+from murmura.protocols.models.model_standing import Judge, without_evidence
 from murmura.protocols.run import RunSpec
 from murmura.swarm.runtime.state.abandoned import abandoned_checkpoints
 from murmura.swarm.runtime.state.best_files import scan_best

@@ -7,8 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from murmura.node.modes import info_of
-from murmura.protocols.model_records import ModelRecord
-from murmura.protocols.model_standing import ModelStanding
+from murmura.protocols.models.model_records import ModelRecord
+from murmura.protocols.models.model_standing import ModelStanding
 from murmura.protocols.run import RunSpec
 from murmura.swarm.runtime.state.inventory import StoredRun, inventory_of
 

@@ -10,8 +10,8 @@ from murmura.node.errors import NodeError
 from murmura.node.modes import info_of
 from murmura.node.stored.exports.checkpoints import explained, export_checkpoints, write_model
 from murmura.node.stored.exports.options import no_best_model
+from murmura.protocols.learning.validation import Validation, ValidationHistory, best_model_warnings
 from murmura.protocols.run import RunSpec
-from murmura.protocols.validation import Validation, ValidationHistory, best_model_warnings
 from murmura.swarm.mode_info import AS_TRAINED, ExportOptions
 from murmura.swarm.results.export.stored_model import PartsMissingError, StoredModel
 from murmura.swarm.runtime.hosting.spool import SpooledTensors

@@ -16,7 +16,7 @@ import torch
 from murmura.node.errors import NodeError
 from murmura.node.modes import info_of
 from murmura.node.stored.exports.options import export_failure, lesser_model
-from murmura.protocols.export_guard import LesserModelError
+from murmura.protocols.models.export_guard import LesserModelError
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
 from murmura.swarm.inputs.data.errors import DataError

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from murmura.node.errors import ConfigError, file_error
-from murmura.protocols.export_guard import ExportGuard
 from murmura.protocols.ids import RunID
+from murmura.protocols.models.export_guard import ExportGuard
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.traits import Feature
 from murmura.swarm.inputs.model_files.folder import ABOUT, is_gguf, is_library, is_only_architecture

@@ -8,10 +8,10 @@ from typing import Final
 
 from murmura.node.errors import ControlError, NodeError
 from murmura.node.modes import info_of
-from murmura.protocols.export_guard import LesserModelError
+from murmura.protocols.learning.validation import Validation
+from murmura.protocols.models.export_guard import LesserModelError
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.overfitting import Overfitting
-from murmura.protocols.validation import Validation
 from murmura.swarm.results.export.result import option_refusal
 
 LESSER_MODEL: Final = "lesser-model"

@@ -10,7 +10,7 @@ from typing import Any, Final
 from murmura.node.modes import MODES
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.plan import estimate
-from murmura.protocols.recipes import recipe_name
+from murmura.protocols.learning.recipes import recipe_name
 from murmura.protocols.run import HuggingFaceSpec, RunSpec, run_from_plain
 from murmura.protocols.schema import SchemaError, encode
 from murmura.swarm.runtime.planning.batches import filling_batch

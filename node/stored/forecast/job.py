@@ -7,7 +7,7 @@ from typing import Final
 
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.hardware import FLOPS_PER_CORE, FlopRate, Hardware
-from murmura.protocols.evidence import ROWS_MIN
+from murmura.protocols.learning.evidence import ROWS_MIN
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
 from murmura.swarm.inputs.models.footprint import NF4_BITS

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from murmura.node.modes import info_of
-from murmura.protocols.roles import saved_share, seconds_with_joiner
+from murmura.protocols.member.roles import saved_share, seconds_with_joiner
 from murmura.protocols.run import RunSpec
 from murmura.swarm.mode import Progress
 from murmura.swarm.runtime.planning.estimates import ASSUMED_UPLOAD_BYTES_S, MemberSpeed

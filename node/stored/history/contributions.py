@@ -9,10 +9,10 @@ from typing import Final, TypeVar
 import msgpack
 
 from murmura.node.machine.host.files import write_atomically
-from murmura.protocols.contributions.ledger import LedgerHistory, LedgerState
-from murmura.protocols.contributions.report import Unit
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
+from murmura.protocols.member.contributions.ledger import LedgerHistory, LedgerState
+from murmura.protocols.member.contributions.report import Unit
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import SchemaError, decode, encode
 from murmura.swarm.runtime.planning.sample_cost import mean_tokens

@@ -13,8 +13,8 @@ from murmura.node.errors import NodeError
 from murmura.node.machine.host.files import write_atomically
 from murmura.node.stored.history.contributions import unit_of
 from murmura.node.stored.run.snapshot import is_snapshot
-from murmura.protocols.answers import Answers, answers_text
-from murmura.protocols.contributions.report import Entry, summarize
+from murmura.protocols.learning.answers import Answers, answers_text
+from murmura.protocols.member.contributions.report import Entry, summarize
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.lineage import hyperparameters
 from murmura.protocols.run.model import Ancestor

@@ -13,10 +13,10 @@ from typing import Annotated, Final, TypeAlias
 from murmura.node.modes import info_of
 from murmura.node.stored.history.contributions import read_ledger
 from murmura.node.stored.run.siblings import read_siblings
-from murmura.protocols.allowlist import ALLOWED_MAX
-from murmura.protocols.contributions.ledger import ENTRIES_MAX
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.names import MachineName
+from murmura.protocols.member.allowlist import ALLOWED_MAX
+from murmura.protocols.member.contributions.ledger import ENTRIES_MAX
+from murmura.protocols.member.names import MachineName
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import Size, encode
 from murmura.protocols.shown import listed, shown

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from murmura.node.stored.history.timeline import AMENDMENTS_MAX, Record, Timeline
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.status.services import AmendmentRow
-from murmura.protocols.validation import Validation
 from murmura.swarm.mode import Progress
 
 _SUMMARY_MAX: Final = 200

@@ -14,9 +14,9 @@ from typing import Final
 
 import trio
 
-from murmura.protocols.ports import Directory
-from murmura.protocols.records import run_key
+from murmura.protocols.network.records import run_key
 from murmura.protocols.run import RunSpec
+from murmura.protocols.wire.ports import Directory
 from murmura.swarm.mode import Progress
 from murmura.swarm.runtime.presence import ANNOUNCED_S, LOOK_UP_EVERY_S
 

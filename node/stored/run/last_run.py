@@ -26,7 +26,7 @@ from murmura.node.stored.run_file.reading import data_place, written_pattern
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import RunID
-from murmura.protocols.invite import ADDRESSES_MAX, Invite, InviteError
+from murmura.protocols.network.invite import ADDRESSES_MAX, Invite, InviteError
 from murmura.protocols.schema import SchemaError, Size, decode, encode
 
 log = logging.getLogger(__name__)

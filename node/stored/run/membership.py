@@ -25,11 +25,11 @@ from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.run.relay_pass import resolve_pass
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.node.stored.run_file.reading import known_here, read_run_file, warnings_about
-from murmura.protocols.addresses import has_port_zero, is_open, is_public
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.invite import (
+from murmura.protocols.network.addresses import has_port_zero, is_open, is_public
+from murmura.protocols.network.invite import (
     ADDRESSES_MAX,
     RUN_KEY_BYTES,
     Invite,
@@ -37,7 +37,7 @@ from murmura.protocols.invite import (
     check_address,
     invite_from_text,
 )
-from murmura.protocols.relay_access import RelayPass, room_of
+from murmura.protocols.network.relay_access import RelayPass, room_of
 from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
 
 log = logging.getLogger(__name__)

@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Final
 
 from murmura.node.machine.host.files import write_atomically
-from murmura.protocols.codes import CodeError, code_from_text, code_to_text
 from murmura.protocols.ids import RunID
-from murmura.protocols.invite import Invite
-from murmura.protocols.relay_access import NO_RELAY, RelayPass, token_from_text
+from murmura.protocols.network.codes import CodeError, code_from_text, code_to_text
+from murmura.protocols.network.invite import Invite
+from murmura.protocols.network.relay_access import NO_RELAY, RelayPass, token_from_text
 
 log = logging.getLogger(__name__)
 

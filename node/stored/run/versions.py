@@ -12,9 +12,9 @@ from typing import Annotated, Final
 
 from murmura.node.machine.host.paths import Paths, make_private_dir
 from murmura.protocols.ids import RunID
+from murmura.protocols.owner.team.announcement import Permit
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import Range, encode
-from murmura.protocols.team.announcement import Permit
 from murmura.swarm.runtime.state.sealed import read_record, write_sealed
 
 log = logging.getLogger(__name__)

@@ -22,7 +22,7 @@ from murmura.node.stored.run_file.mistakes import explained
 from murmura.protocols import run as run_specs
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
-from murmura.protocols.invite import InviteError, invite_from_text
+from murmura.protocols.network.invite import InviteError, invite_from_text
 from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
 from murmura.protocols.schema import SchemaError
 from murmura.swarm.inputs.data.errors import DataError, DataMismatchError

@@ -9,7 +9,7 @@ from typing import Final, Literal, TypeAlias
 from murmura.node.stored.status_view.members import MembersView
 from murmura.node.stored.status_view.sections import has_exited, section_of
 from murmura.node.stored.status_view.stages import Stage, paused_holder
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.protocols.shown import duration, listed
 from murmura.protocols.status.mode import ModeSection
 from murmura.protocols.status.node import NodeStatus

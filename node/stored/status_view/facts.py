@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from murmura.node.stored.status_view.members import MembersView
 from murmura.node.stored.status_view.sections import section_of
 from murmura.node.stored.status_view.stages import Stage, paused_holder
-from murmura.protocols.answers import Answers, general_text, pairs_text, score_text
+from murmura.protocols.learning.answers import Answers, general_text, pairs_text, score_text
 from murmura.protocols.shown import counted
 from murmura.protocols.status.collective import CollectiveSection
 from murmura.protocols.status.node import NetworkStatus, NodeStatus

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Final
 
 from murmura.node.stored.status_view.sections import section_of
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.protocols.shown import counted, duration
 from murmura.protocols.status.node import NodeStatus
 from murmura.protocols.status.services import LastContactRow, SelfReportRow

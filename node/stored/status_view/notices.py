@@ -10,7 +10,7 @@ from typing import Final, Literal
 from murmura.node.stored.status_view.activity import ActivityView
 from murmura.node.stored.status_view.members import Away, MembersView
 from murmura.node.stored.status_view.sections import section_of
-from murmura.protocols.reach import NO_WAY_IN
+from murmura.protocols.network.reach import NO_WAY_IN
 from murmura.protocols.shown import counted, listed
 from murmura.protocols.status.mode import SuspectRow
 from murmura.protocols.status.node import NodeStatus, Sections

@@ -12,8 +12,8 @@ from murmura.node.stored.status_view.activity import SPARE, ActivityView, role_t
 from murmura.node.stored.status_view.facts import Fact
 from murmura.node.stored.status_view.members import MembersView, ago, by_name
 from murmura.node.stored.status_view.sections import has_exited, section_of
-from murmura.protocols.end_date import Worker, seconds_to_end
-from murmura.protocols.pausing import MINUTES, Hours
+from murmura.protocols.member.end_date import Worker, seconds_to_end
+from murmura.protocols.member.pausing import MINUTES, Hours
 from murmura.protocols.status.node import NodeStatus
 
 _IDLE_ROLES: Final = (SPARE, "helps")

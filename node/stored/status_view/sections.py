@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.protocols.status.mode import ModeSection
 from murmura.protocols.status.node import NodeStatus, named_sections
 

@@ -22,7 +22,7 @@ from murmura.node.stored.status_view.result import result_facts
 from murmura.node.stored.status_view.roster import Roster, roster_of
 from murmura.node.stored.status_view.sections import has_exited, section_of
 from murmura.node.stored.status_view.stages import Stage, stages_of
-from murmura.protocols.answers import Answers, answers_text
+from murmura.protocols.learning.answers import Answers, answers_text
 from murmura.protocols.schema import SchemaError
 from murmura.protocols.shown import shown_all
 from murmura.protocols.status.mode import ModeSection, SampleRow

@@ -16,7 +16,7 @@ from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.team.store import Teams
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.team.announcement import content_of
+from murmura.protocols.owner.team.announcement import content_of
 
 
 def may_reuse(config: NodeConfig, paths: Paths, run: RunID, source: Path) -> bool:

@@ -27,9 +27,9 @@ from murmura.node.stored.run_file.reading import (
 from murmura.node.stored.team.store import RunSettings, Team, Teams
 from murmura.node.stored.team.succession import number_namesakes
 from murmura.protocols.ids import RunID
-from murmura.protocols.invite import invite_from_text
+from murmura.protocols.network.invite import invite_from_text
+from murmura.protocols.owner.team.announcement import content_of
 from murmura.protocols.run import RunSpec
-from murmura.protocols.team.announcement import content_of
 from murmura.swarm.inputs.kinds.models.registry import model_kind
 
 log = logging.getLogger(__name__)

@@ -10,11 +10,11 @@ from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.history.participants import Named, names_text, participants
 from murmura.node.stored.run.disk import stored_spec
 from murmura.node.stored.team.store import Teams
-from murmura.protocols.allowlist import ALLOWED_MAX
-from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import RunID
+from murmura.protocols.member.allowlist import ALLOWED_MAX
+from murmura.protocols.owner.amendments.amendment import Access
+from murmura.protocols.owner.team.announcement import content_of
 from murmura.protocols.run import RunSpec
-from murmura.protocols.team.announcement import content_of
 
 
 def followers_of(

@@ -22,8 +22,8 @@ from murmura.node.stored.run_file.reading import (
 from murmura.node.stored.team.entering import run_settings
 from murmura.node.stored.team.store import Queued, RunSettings, Teams
 from murmura.protocols.ids import PeerID
+from murmura.protocols.owner.team.announcement import QUEUED_MAX, Permit, content_of
 from murmura.protocols.run import RunSpec, run_from_canonical_bytes_untrusted
-from murmura.protocols.team.announcement import QUEUED_MAX, Permit, content_of
 from murmura.swarm.inputs.data.places import is_within
 from murmura.swarm.inputs.kinds.models.registry import model_kind
 

@@ -16,13 +16,13 @@ import msgpack
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.files import write_atomically
 from murmura.node.machine.host.paths import Paths, make_private_dir
-from murmura.protocols.amendments.chain import Signed
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import RunID
+from murmura.protocols.owner.amendments.chain import Signed
+from murmura.protocols.owner.team.announcement import QUEUED_MAX, Permit, content_of
 from murmura.protocols.schema import Range, Size, encode
-from murmura.protocols.team.announcement import QUEUED_MAX, Permit, content_of
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.wire.untrusted import decode_untrusted
 
 ADDRESSES_MAX: Final = 64
 _Version = Annotated[int, Range(1, 1)]

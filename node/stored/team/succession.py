@@ -15,11 +15,9 @@ from murmura.node.stored.run.relay_pass import keep_pass, stored_pass
 from murmura.node.stored.run.versions import Version, keep_version, read_version
 from murmura.node.stored.team.followers import followers_of
 from murmura.node.stored.team.store import ADDRESSES_MAX, Team, Teams
-from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import RunID
-from murmura.protocols.ports import Signer
-from murmura.protocols.run import RunSpec
-from murmura.protocols.team.announcement import (
+from murmura.protocols.owner.amendments.amendment import Access
+from murmura.protocols.owner.team.announcement import (
     Announcement,
     EarlierRun,
     Permit,
@@ -27,6 +25,8 @@ from murmura.protocols.team.announcement import (
     team_key,
     with_run,
 )
+from murmura.protocols.run import RunSpec
+from murmura.protocols.wire.ports import Signer
 
 
 def permit_for(paths: Paths, run: RunSpec, earlier: Sequence[Version]) -> Permit | None:

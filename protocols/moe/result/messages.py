@@ -17,10 +17,10 @@ from dataclasses import dataclass
 from typing import Annotated, Final, TypeAlias
 
 from murmura.protocols.ids import PeerID
+from murmura.protocols.models.state_calls import Root
 from murmura.protocols.moe.messages import Generation, SnapshotOffer, UIDText, Version
 from murmura.protocols.schema import Natural, Size
-from murmura.protocols.state_calls import Root
-from murmura.protocols.untrusted import Tagged
+from murmura.protocols.wire.untrusted import Tagged
 
 MEMBERS_SERVICE: Final = "moe-members"
 FINAL_SERVICE: Final = "moe-final"

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Annotated, Final
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.model_standing import Steps
+from murmura.protocols.models.model_standing import Steps
 from murmura.protocols.pipeline.audits.assigning import AUDITED_REPLICAS_MAX
 from murmura.protocols.pipeline.view import (
     Index,

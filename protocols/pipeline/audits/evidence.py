@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from murmura.protocols.model_standing import ModelStanding
+from murmura.protocols.models.model_standing import ModelStanding
 from murmura.protocols.pipeline.audits.account import Account
 from murmura.protocols.pipeline.audits.disputes import AuditState, Disputes, has_faulty_work
 from murmura.protocols.pipeline.view import Record, parted_at
@@ -21,7 +21,7 @@ class Evidence:
     """That of the weights with which the run has continued after a recut ended its audits."""
 
     def standing(self, term: int, step: int) -> ModelStanding:
-        """See `protocols.model_standing.Judge`."""
+        """See `protocols.models.model_standing.Judge`."""
         if self.faulty_after(term, step) is not None:
             return ModelStanding(undone="faulty", is_settled=False)
         if self._is_superseded(term, step):

@@ -12,7 +12,7 @@ from murmura.protocols.pipeline.copies.messages import Stage
 from murmura.protocols.pipeline.grants import Signature
 from murmura.protocols.pipeline.view import Digest, Index
 from murmura.protocols.schema import Natural, Size, encode
-from murmura.protocols.untrusted import Tagged
+from murmura.protocols.wire.untrusted import Tagged
 
 FINDINGS_MAX: Final = 256
 JOBS_MAX: Final = 2048

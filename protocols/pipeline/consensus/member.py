@@ -29,7 +29,6 @@ from typing import Final, assert_never
 
 from murmura.protocols.core import Blame, ContactsFound, DrainWanted, PeerDown, Received, Send, Tick
 from murmura.protocols.ids import PeerID
-from murmura.protocols.links import IsRelayed, nobody_is_relayed
 from murmura.protocols.pipeline.consensus.candidacy import Candidacy, inherited
 from murmura.protocols.pipeline.consensus.history import History
 from murmura.protocols.pipeline.consensus.leader import Leader, LeaderMessage, Phase
@@ -96,6 +95,7 @@ from murmura.protocols.pipeline.view import (
     pack_ids,
     unpack_ids,
 )
+from murmura.protocols.wire.links import IsRelayed, nobody_is_relayed
 
 NO_MAJORITY: Final = "a majority"
 _ANYBODY_SENDS: Final = (JoinWanted, WorkWanted, Evaluated, RecordsWanted, Records)

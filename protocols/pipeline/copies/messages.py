@@ -8,11 +8,11 @@ from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 import msgpack
 
 from murmura.protocols.ids import PeerID
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.pipeline.grants import Signature, Verify
 from murmura.protocols.pipeline.view import Digest, Index, Record
 from murmura.protocols.schema import Natural, Range, Size, encode, encode_for_peers
-from murmura.protocols.untrusted import Tagged
-from murmura.protocols.validation import Validation
+from murmura.protocols.wire.untrusted import Tagged
 
 COPIES_SERVICE: Final = "copies"
 COPIES_MAX: Final = 256

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.links import IsRelayed, nobody_is_relayed
+from murmura.protocols.wire.links import IsRelayed, nobody_is_relayed
 
 PEERS_MAX: Final = 32768
 """Twice the limit on a run's members. Beyond it, the longest-silent peers are forgotten, so non-members cannot fill the table."""

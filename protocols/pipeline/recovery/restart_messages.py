@@ -11,7 +11,7 @@ from typing import Annotated, Any, Final, TypeAlias
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.view import Ballot, Digest, Index, Record
 from murmura.protocols.schema import Natural, Range, Size
-from murmura.protocols.untrusted import Tagged
+from murmura.protocols.wire.untrusted import Tagged
 
 OFFERS_MAX: Final = 64
 """The limit on one node's offers. It far exceeds the checkpoints kept per part."""

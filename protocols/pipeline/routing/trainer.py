@@ -23,7 +23,6 @@ from typing import Final, assert_never
 
 from murmura.protocols.core import Send
 from murmura.protocols.ids import PeerID
-from murmura.protocols.links import IsRelayed, nobody_is_relayed
 from murmura.protocols.pipeline.events import LedgerSettings
 from murmura.protocols.pipeline.grants import Grant
 from murmura.protocols.pipeline.messages import Evaluated, Lease, ReduceStuck, WorkWanted
@@ -60,6 +59,7 @@ from murmura.protocols.pipeline.view import (
     pack_ids,
     unpack_ids,
 )
+from murmura.protocols.wire.links import IsRelayed, nobody_is_relayed
 
 BACKWARD_SIZE: Final = 2.5
 """A backward call costs this many forward ones (the authors' backward_task_size_multiplier)."""

@@ -12,7 +12,7 @@ from murmura.protocols.pipeline.messages import Lease
 from murmura.protocols.pipeline.routing.route import Kind
 from murmura.protocols.pipeline.steps.tally import Attempt, Settled
 from murmura.protocols.pipeline.view import Record
-from murmura.protocols.replies import ErrorCode
+from murmura.protocols.wire.replies import ErrorCode
 
 # --- events ---
 

@@ -18,9 +18,9 @@ from statistics import median
 from typing import Final
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.links import RELAYED_FACTOR, IsRelayed, nobody_is_relayed
 from murmura.protocols.pipeline.routing.route import Backoff
 from murmura.protocols.pipeline.view import View
+from murmura.protocols.wire.links import RELAYED_FACTOR, IsRelayed, nobody_is_relayed
 
 EMA_ALPHA: Final = 0.1
 """As in the SWARM authors' code. It averages over about the last ten requests."""

@@ -16,7 +16,7 @@ import enum
 from dataclasses import dataclass
 
 from murmura.protocols.pipeline.view import ids_of
-from murmura.protocols.replies import ErrorCode
+from murmura.protocols.wire.replies import ErrorCode
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -19,7 +19,7 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.collective.scores import CONTEST_BATCHES, OTHER_DATA, SAME_DATA
-from murmura.protocols.loss_limits import Margin
+from murmura.protocols.learning.loss_limits import Margin
 from murmura.swarm.collective.methods.base import OuterMethod
 from murmura.swarm.runtime.averaging.encoded import Vector
 from murmura.swarm.runtime.hosting import spool

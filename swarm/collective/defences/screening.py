@@ -35,10 +35,10 @@ from murmura.protocols.collective.scores import (
 from murmura.protocols.collective.spot_checks import SpotCheck
 from murmura.protocols.collective.trust import FAULTS_MAX, Trust
 from murmura.protocols.collective.votes import Tally, Vote, VoteWanted
-from murmura.protocols.formats import plain
 from murmura.protocols.ids import PeerID
 from murmura.protocols.status.collective import DefenceStatus
 from murmura.protocols.status.mode import SuspectRow
+from murmura.protocols.wire.formats import plain
 from murmura.swarm.collective.defences.base import Defence, MeanRejectedError, Submission
 from murmura.swarm.collective.defences.examination import Examination, Track
 from murmura.swarm.collective.defences.lead_sample import LeadSample

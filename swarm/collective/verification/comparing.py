@@ -11,7 +11,6 @@ from typing import Final
 
 from torch import Tensor
 
-from murmura.protocols.formats import NIL
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.verification.audit import KEPT_MAX
@@ -21,6 +20,7 @@ from murmura.protocols.verification.messages import (
     ChunkWanted,
     Committed,
 )
+from murmura.protocols.wire.formats import NIL
 from murmura.swarm.collective.verification.kept import (
     DOUBT,
     STEPS_WITHIN,

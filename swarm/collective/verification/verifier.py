@@ -20,7 +20,6 @@ from murmura.protocols.core import Blame, Received, Send
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import Limits, TensorSpec
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.ports import PeerUnreachableError, Signer, StreamClosedError, VerifySignature
 from murmura.protocols.verification.audit import KEPT_MAX, Audit
 from murmura.protocols.verification.events import (
     AuditEffect,
@@ -45,6 +44,12 @@ from murmura.protocols.verification.messages import (
     sum_subject,
 )
 from murmura.protocols.verification.statements import SignedStatement, digest, is_signed, sign
+from murmura.protocols.wire.ports import (
+    PeerUnreachableError,
+    Signer,
+    StreamClosedError,
+    VerifySignature,
+)
 from murmura.swarm.collective.verification.comparing import COMMITMENT, VERIFICATION, Comparing
 from murmura.swarm.collective.verification.kept import HASH_BYTES, Kept
 from murmura.swarm.collective.verification.signed import SignedPlaces

@@ -13,7 +13,7 @@ from typing import Final, TypeAlias
 import trio
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.state_calls import StateCall, StateReply
+from murmura.protocols.models.state_calls import StateCall, StateReply
 from murmura.swarm.inputs.files.manifests import FILES_SERVICE, describe, manifest_of
 from murmura.swarm.runtime.calls import Answer, Incoming, Refusal
 from murmura.swarm.runtime.calls.endpoints import TINY

@@ -11,7 +11,7 @@ from murmura.protocols.run.files import NamedFile
 from murmura.swarm.runtime.state.manifest import CHUNK_BYTES, Manifest, NamedSpec
 
 FILES_SERVICE: Final = "files"
-"""Uses the protocol of `protocols.state_calls`, with the file's hex hash as the part name."""
+"""Uses the protocol of `protocols.models.state_calls`, with the file's hex hash as the part name."""
 VERSION: Final = 0
 """Files are content-addressed, so they have only one version."""
 _BYTES: Final = "bytes"

@@ -15,7 +15,7 @@ from contextlib import closing, contextmanager
 from typing import Final, TypeAlias, TypeVar
 
 from murmura.protocols.errors import DataError
-from murmura.protocols.notes import Say, Topic
+from murmura.protocols.learning.notes import Say, Topic
 from murmura.protocols.shown import shown
 from murmura.swarm.inputs.hub.errors import HubError, explained, retry_after_s
 from murmura.swarm.inputs.model_files.extra import needs_extra

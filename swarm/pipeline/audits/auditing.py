@@ -10,7 +10,6 @@ from typing import Final, Protocol, assert_never
 import trio
 
 from murmura.protocols.core import Received, Send
-from murmura.protocols.formats import plain
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.audits.account import Account
@@ -27,6 +26,7 @@ from murmura.protocols.pipeline.audits.events import (
 from murmura.protocols.pipeline.audits.messages import FindingsReport
 from murmura.protocols.pipeline.copies.events import AuditNeeds
 from murmura.protocols.pipeline.view import Record
+from murmura.protocols.wire.formats import plain
 from murmura.swarm.mode import NotReadyError, RunContext
 from murmura.swarm.pipeline.audits.examining import Examiner
 from murmura.swarm.pipeline.audits.store import AuditStore

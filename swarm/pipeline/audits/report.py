@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from murmura.protocols.model_standing import Steps, unchecked_notice
+from murmura.protocols.models.model_standing import Steps, unchecked_notice
 from murmura.protocols.pipeline.audits.account import steps_of
 from murmura.protocols.pipeline.audits.assigning import AUDITED_REPLICAS_MAX
 from murmura.protocols.pipeline.audits.core import Audits

@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.formats import NIL, plain, tagged
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.audits.messages import (
     SLOTS,
@@ -21,6 +20,7 @@ from murmura.protocols.pipeline.audits.messages import (
 )
 from murmura.protocols.pipeline.consensus.member import Ledger
 from murmura.protocols.pipeline.progress import RATE_MIN
+from murmura.protocols.wire.formats import NIL, plain, tagged
 from murmura.swarm.mode import RunContext
 from murmura.swarm.pipeline.stage.transcript import Tensors, Transcript
 from murmura.swarm.pipeline.transfer.direct import EncodedTensor

@@ -8,9 +8,9 @@ from collections.abc import Collection, Mapping
 import trio
 from torch import Tensor
 
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.pipeline.copies.events import Capture
 from murmura.protocols.pipeline.copies.messages import Certificate, Copy, Form, Round
-from murmura.protocols.validation import Validation
 from murmura.swarm.mode import RunContext
 from murmura.swarm.pipeline.copies.compact import compact
 from murmura.swarm.pipeline.copies.store import CopyStore, StoredCopy, facts_of

@@ -20,10 +20,10 @@ from safetensors import SafetensorError
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import RunID
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.pipeline.copies.messages import Certificate, Copy, Form
 from murmura.protocols.pipeline.view import Record
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.protocols.validation import Validation
 from murmura.swarm.pipeline.copies.compact import is_state_of
 from murmura.swarm.pipeline.stage.parts import part_name
 from murmura.swarm.runtime.hosting.module import STEP

@@ -11,9 +11,9 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.frames import TensorSpec
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec
-from murmura.protocols.validation import Validation
 from murmura.swarm.pipeline.copies.compact import expand, is_state_of
 from murmura.swarm.pipeline.recovery.stored_evidence import judged
 from murmura.swarm.pipeline.stage.parts import part_name

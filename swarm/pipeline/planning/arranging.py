@@ -10,10 +10,15 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final, TypeAlias
 
-from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.ids import PeerID
+from murmura.protocols.member.roles import (
+    Arrangement,
+    best_arrangement,
+    saved_share,
+    seconds_with_joiner,
+)
+from murmura.protocols.owner.amendments.amendment import Recut
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
-from murmura.protocols.roles import Arrangement, best_arrangement, saved_share, seconds_with_joiner
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import counted
 from murmura.swarm.inputs.models.footprint import frozen_bytes

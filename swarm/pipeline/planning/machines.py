@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.ids import PeerID
+from murmura.protocols.owner.amendments.amendment import Recut
 from murmura.protocols.pipeline.performance import SPEED_MIN, Capacity, Offer, Performance
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec

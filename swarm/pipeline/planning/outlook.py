@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
-from murmura.protocols.amendments.amendment import Recut
 from murmura.protocols.ids import PeerID
+from murmura.protocols.owner.amendments.amendment import Recut
 from murmura.protocols.pipeline.performance import Performance
 from murmura.protocols.pipeline.view import Record
 from murmura.protocols.run import RunSpec

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import Final
 
-from murmura.protocols.amendments.amendment import Recut
+from murmura.protocols.owner.amendments.amendment import Recut
 from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.models.cut import Cut, layers_for_speed

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
-from murmura.protocols.model_standing import ModelStanding
+from murmura.protocols.models.model_standing import ModelStanding
 from murmura.protocols.pipeline.audits.evidence import Evidence
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import RunSpec

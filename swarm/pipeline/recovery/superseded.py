@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import trio
 
-from murmura.protocols.contributions.ledger import Ledger
+from murmura.protocols.member.contributions.ledger import Ledger
 from murmura.protocols.pipeline.view import Record, is_of_history, parted_at
 from murmura.protocols.shown import counted
 from murmura.swarm.mode import CheckpointStore

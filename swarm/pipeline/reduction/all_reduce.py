@@ -24,12 +24,12 @@ import trio
 from torch import Tensor
 
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.formats import NIL, plain
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.calls import ChunkCall, PartCall
 from murmura.protocols.pipeline.events import StartReduce
 from murmura.protocols.pipeline.progress import RATE_MIN
+from murmura.protocols.wire.formats import NIL, plain
 from murmura.swarm.pipeline.stage.gradient import ReducedGradient
 from murmura.swarm.runtime.averaging.butterfly import part_slices, reduce_part, squared_norm
 from murmura.swarm.runtime.calls import (

@@ -12,8 +12,8 @@ from typing import Final
 
 from torch import Tensor
 
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.pipeline.view import Record
-from murmura.protocols.validation import Validation
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import part_name
 from murmura.swarm.runtime.calls import Refusal

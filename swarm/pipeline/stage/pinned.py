@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.state_calls import StateCall
+from murmura.protocols.models.state_calls import StateCall
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import part_name
 from murmura.swarm.runtime.calls import Answer, Incoming, Refusal

@@ -3,7 +3,7 @@
 Rules:
   - Every change to the state is a job in one queue, and jobs run in the order in which the ledger decided them.
   - A job is bound to its host, so a node that is moved cannot apply its old stage's step to the new one.
-  - `protocols.state` decides what a joining peer loads, and when. Steps committed meanwhile are applied after loading,
+  - `protocols.models.state` decides what a joining peer loads, and when. Steps committed meanwhile are applied after loading,
     all or none. After a gap, loading has failed, and the node asks the leader to readmit it.
 """
 
@@ -31,13 +31,7 @@ from murmura.protocols.core import Tick
 from murmura.protocols.errors import LocalProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.pipeline.events import Admitted
-from murmura.protocols.pipeline.messages import HeldState
-from murmura.protocols.pipeline.progress import work_s_max
-from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.pipeline.view import Record
-from murmura.protocols.run import RunSpec
-from murmura.protocols.state import (
+from murmura.protocols.models.state import (
     DonorsLeft,
     Effect,
     Event,
@@ -50,6 +44,12 @@ from murmura.protocols.state import (
     StateFetch,
     StepCommitted,
 )
+from murmura.protocols.pipeline.events import Admitted
+from murmura.protocols.pipeline.messages import HeldState
+from murmura.protocols.pipeline.progress import work_s_max
+from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.pipeline.view import Record
+from murmura.protocols.run import RunSpec
 from murmura.swarm.pipeline.stage.gradient import ReducedGradient
 from murmura.swarm.pipeline.stage.hooks import PeerHooks
 from murmura.swarm.pipeline.stage.host import StageHost

@@ -46,8 +46,8 @@ from murmura.protocols.pipeline.routing.trainer_events import (
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.steps.tally import Attempt, Settled
 from murmura.protocols.pipeline.view import pack_ids, unpack_ids
-from murmura.protocols.replies import ErrorCode, Hello
 from murmura.protocols.run import RunSpec
+from murmura.protocols.wire.replies import ErrorCode, Hello
 from murmura.swarm.inputs.data.sequences import Sampler, TokenBatch
 from murmura.swarm.pipeline.checks.spot_check import Answered, SpotChecker
 from murmura.swarm.pipeline.trainer.prefetch import Prefetch

@@ -25,8 +25,8 @@ from murmura.protocols.pipeline.calls import DirectCall, FetchCall, Made, PushCa
 from murmura.protocols.pipeline.progress import RATE_MIN
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.steps.tally import Attempt
-from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import RunSpec
+from murmura.protocols.wire.replies import ErrorCode
 from murmura.swarm.pipeline.transfer.lanes import Lanes
 from murmura.swarm.pipeline.transfer.rpcs import FETCH, PUSH
 from murmura.swarm.runtime.calls import (

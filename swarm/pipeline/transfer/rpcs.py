@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from murmura.protocols.formats import NIL, Format, flag, plain
 from murmura.protocols.pipeline.calls import (
     PUSH_SERVICE,
     STAGE_SERVICE,
@@ -36,6 +35,7 @@ from murmura.protocols.pipeline.recovery.restart_messages import (
     encode_restart,
 )
 from murmura.protocols.schema import encode_for_peers
+from murmura.protocols.wire.formats import NIL, Format, flag, plain
 from murmura.swarm.runtime.calls.rpc import Rpc
 
 RESTART_SERVICE: Final = "restart"

@@ -12,10 +12,10 @@ import torch
 import torch.nn.functional as F
 from torch import Tensor
 
-from murmura.protocols.activations import BLOCK
 from murmura.protocols.run.model import LayeredModelSpec
 from murmura.protocols.staged_inference.calls import TOP_LOGITS, FeedCall, Shapes, Weights
 from murmura.protocols.staged_inference.sessions import RefusedError
+from murmura.protocols.wire.activations import BLOCK
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.kinds.models.base import Cache
 from murmura.swarm.inputs.kinds.models.registry import model_kind

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from murmura.protocols.formats import Format
 from murmura.protocols.schema import encode_for_peers
 from murmura.protocols.staged_inference.calls import GENERATE_SERVICE, call_untrusted
+from murmura.protocols.wire.formats import Format
 from murmura.swarm.runtime.calls.rpc import Rpc
 
 _IS_INTERACTIVE: Final[Format[bool]] = Format(

@@ -14,12 +14,12 @@ from typing import Final, TypeVar
 import trio
 from torch import Tensor
 
-from murmura.protocols.answers import Answers
+from murmura.protocols.learning.answers import Answers
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import shown
 from murmura.protocols.staged_inference.route import GenerationError
 from murmura.protocols.status.mode import SampleRow
-from murmura.protocols.validation import Validation
 from murmura.swarm.inputs.data.corpus.split import as_corpus
 from murmura.swarm.inputs.data.sequences import RunText
 from murmura.swarm.inputs.huggingface.codec import TokenCodec

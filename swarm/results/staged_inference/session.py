@@ -13,7 +13,6 @@ import trio
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.replies import ErrorCode
 from murmura.protocols.run import DeadlineSpec
 from murmura.protocols.staged_inference.calls import (
     GENERATE_SERVICE,
@@ -34,6 +33,7 @@ from murmura.protocols.staged_inference.route import (
     Wait,
     Wave,
 )
+from murmura.protocols.wire.replies import ErrorCode
 from murmura.swarm.runtime.calls import (
     CALL_FAILURES,
     CallError,

@@ -29,13 +29,13 @@ import torch
 import trio
 from torch import Tensor
 
-from murmura.protocols import untrusted
 from murmura.protocols.averaging.calls import Arrival, ChunkCall, Receipt
 from murmura.protocols.averaging.events import ResumeExchange, StartExchange
 from murmura.protocols.averaging.uploads import ON_TIME, Upload, arrival_of, judge_upload
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import encode
+from murmura.protocols.wire import untrusted
 from murmura.swarm.runtime.averaging.clipping import clipped_mean
 from murmura.swarm.runtime.averaging.codecs import Codec, codec_at, decode_untrusted
 from murmura.swarm.runtime.averaging.commitments import NotCommittedError, Promise

@@ -11,7 +11,7 @@ from murmura.protocols.averaging.calls import (
     is_call,
 )
 from murmura.protocols.averaging.messages import Message, decode_message_untrusted, encode_message
-from murmura.protocols.formats import UNCHECKED, Format
+from murmura.protocols.wire.formats import UNCHECKED, Format
 from murmura.swarm.runtime.calls.rpc import Rpc
 
 AVERAGING_SERVICE: Final = "averaging"

@@ -6,7 +6,7 @@ Uses trio. Specified in protocols/README.md, sections "Frames", "Handshake" and 
 from typing import Final
 
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.ports import PeerUnreachableError, StreamClosedError
+from murmura.protocols.wire.ports import PeerUnreachableError, StreamClosedError
 from murmura.swarm.runtime.calls.caller import Caller, CallerStatistics
 from murmura.swarm.runtime.calls.guard import Guard, GuardLimits, MinimumRate
 from murmura.swarm.runtime.calls.messages import (

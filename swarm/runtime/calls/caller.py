@@ -11,17 +11,17 @@ import trio
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import FrameKind, Limits, encode_frame
-from murmura.protocols.handshake import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.schema import encode
+from murmura.protocols.wire.handshake import (
     check_release,
     decode_error_reply_untrusted,
     decode_welcome_untrusted,
     protocol_of,
     with_proof,
 )
-from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Host, StreamClosedError
-from murmura.protocols.replies import Hello
-from murmura.protocols.schema import encode
+from murmura.protocols.wire.ports import Host, StreamClosedError
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls.casts import Outboxes
 from murmura.swarm.runtime.calls.channel import SMALL_BYTES, Channel, FrameHead
 from murmura.swarm.runtime.calls.deadline import ProgressDeadline

@@ -10,7 +10,7 @@ import trio
 
 from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import NotServedError, PeerUnreachableError, StreamClosedError
+from murmura.protocols.wire.ports import NotServedError, PeerUnreachableError, StreamClosedError
 from murmura.swarm.runtime.calls.messages import CallError
 from murmura.swarm.runtime.calls.pool import PooledChannel
 from murmura.swarm.runtime.calls.traffic import TrafficTable

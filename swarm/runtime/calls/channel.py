@@ -28,7 +28,7 @@ from murmura.protocols.frames import (
     encode_frame,
 )
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Stream, StreamClosedError
+from murmura.protocols.wire.ports import Stream, StreamClosedError
 from murmura.swarm.runtime.calls.deadline import ProgressDeadline
 from murmura.swarm.runtime.calls.guard import MinimumRate
 from murmura.swarm.runtime.calls.messages import WireTensor

@@ -12,10 +12,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from murmura.protocols.frames import Limits
-from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.ports import Host
-from murmura.protocols.replies import ErrorReply, Hello
+from murmura.protocols.wire.handshake import check_hello, protocol_of
+from murmura.protocols.wire.ports import Host
+from murmura.protocols.wire.replies import ErrorReply, Hello
 from murmura.swarm.runtime.calls import Answer, Incoming, Refusal, Service
 
 if TYPE_CHECKING:

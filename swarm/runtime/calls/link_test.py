@@ -8,10 +8,10 @@ from typing import Annotated, Final
 
 import trio
 
-from murmura.protocols.formats import plain
 from murmura.protocols.frames import Limits, TensorSpec
 from murmura.protocols.ids import PeerID
 from murmura.protocols.schema import Range
+from murmura.protocols.wire.formats import plain
 from murmura.swarm.runtime.calls import Answer, Caller, Incoming, WireTensor
 from murmura.swarm.runtime.calls.endpoints import Endpoint
 from murmura.swarm.runtime.calls.rpc import Rpc

@@ -10,7 +10,7 @@ import trio
 
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.replies import ErrorCode, ErrorReply, Hello
+from murmura.protocols.wire.replies import ErrorCode, ErrorReply, Hello
 
 
 @dataclass(frozen=True, slots=True)

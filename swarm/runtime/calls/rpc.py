@@ -25,9 +25,9 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 import trio
 
 from murmura.protocols.errors import LocalProtocolError
-from murmura.protocols.formats import Format
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID
+from murmura.protocols.wire.formats import Format
 from murmura.swarm.runtime.calls import CALL_FAILURES, Answer, Caller, Incoming, WireTensor
 from murmura.swarm.runtime.calls.deadline import ProgressDeadline
 from murmura.swarm.runtime.calls.endpoints import SHORT, Endpoint

@@ -13,11 +13,11 @@ import trio
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import HELLO_HEADER_BYTES_MAX, FrameKind, Limits
-from murmura.protocols.handshake import decode_hello_untrusted, protocol_of
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import Host, Stream, StreamClosedError
-from murmura.protocols.replies import ErrorReply, Hello, Welcome
 from murmura.protocols.schema import encode
+from murmura.protocols.wire.handshake import decode_hello_untrusted, protocol_of
+from murmura.protocols.wire.ports import Host, Stream, StreamClosedError
+from murmura.protocols.wire.replies import ErrorReply, Hello, Welcome
 from murmura.swarm.runtime.calls.channel import Channel, FrameHead, SlowPeerError
 from murmura.swarm.runtime.calls.guard import Admission, Guard, MinimumRate, OverBudgetError, Pool
 from murmura.swarm.runtime.calls.messages import Answer, Incoming, Refusal
@@ -43,7 +43,7 @@ AnswerRequest: TypeAlias = Callable[[Incoming], Awaitable[Answer]]
 """May raise Refusal (ERROR with its code) or RemoteProtocolError ("bad-request", counted as a fault)."""
 
 AcceptHello: TypeAlias = Callable[[PeerID, Hello], ErrorReply | None]
-"""None accepts the stream; a reply refuses it. See protocols.handshake.check_hello."""
+"""None accepts the stream; a reply refuses it. See protocols.wire.handshake.check_hello."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

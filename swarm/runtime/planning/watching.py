@@ -1,7 +1,7 @@
 """The budget for watching a run: its validation, its text samples and its final score.
 
 The shares are those of the training time. Together they make a tenth of the whole job. Only the rows
-that the final score must ask (`protocols.evidence.ROWS_MIN`) may exceed it.
+that the final score must ask (`protocols.learning.evidence.ROWS_MIN`) may exceed it.
 """
 
 from __future__ import annotations

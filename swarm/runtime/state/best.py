@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from murmura.protocols.ids import RunID
-from murmura.protocols.validation import Validation, ValidationHistory
+from murmura.protocols.learning.validation import Validation, ValidationHistory
 from murmura.swarm.runtime.state.best_files import (
     BEST,
     BestPart,

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Final
 
 from murmura.protocols.ids import RunID
+from murmura.protocols.learning.validation import Validation, ValidationHistory
 from murmura.protocols.schema import SchemaError, decode, encode
-from murmura.protocols.validation import Validation, ValidationHistory
 from murmura.swarm.runtime.state.checkpoint import Checkpoint, Refused, scan
 from murmura.swarm.runtime.state.copy_files import COPIES
 from murmura.swarm.runtime.state.files import replacing, write_all

@@ -20,8 +20,8 @@ from typing import Annotated, Any, Final
 from urllib.parse import quote
 
 from murmura.protocols.ids import RunID
+from murmura.protocols.models.state_calls import PartName
 from murmura.protocols.schema import Natural, Range, SchemaError, Size, decode, encode
-from murmura.protocols.state_calls import PartName
 from murmura.swarm.runtime.hosting.progress import advance
 from murmura.swarm.runtime.state.manifest import TENSORS_MAX, NamedSpec
 

@@ -19,7 +19,7 @@ import trio
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply
+from murmura.protocols.models.state_calls import STATE_SERVICE, StateCall, StateReply
 from murmura.swarm.runtime.calls import (
     CALL_FAILURES,
     Caller,

@@ -22,8 +22,8 @@ from torch import Tensor
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID, RunID
+from murmura.protocols.models.state_calls import STATE_SERVICE
 from murmura.protocols.run import StartSpec, start_digest
-from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.runtime.calls import Answer, Caller, Incoming
 from murmura.swarm.runtime.calls.endpoints import Endpoint
 from murmura.swarm.runtime.hosting.compute import ComputeThread

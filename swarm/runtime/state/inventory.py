@@ -10,16 +10,16 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from murmura.protocols.ids import RunID
-from murmura.protocols.model_records import (
+from murmura.protocols.learning.validation import ValidationHistory
+from murmura.protocols.models.model_records import (
     START_PART,
     ModelRecord,
     Position,
     StoredPart,
     records_of,
 )
-from murmura.protocols.model_standing import Judge, ModelStanding, without_evidence
+from murmura.protocols.models.model_standing import Judge, ModelStanding, without_evidence
 from murmura.protocols.run import RunSpec
-from murmura.protocols.validation import ValidationHistory
 from murmura.swarm.runtime.state.abandoned import abandoned_checkpoints
 from murmura.swarm.runtime.state.best_files import BestPart, read_history, scan_best
 from murmura.swarm.runtime.state.checkpoint import FOLDER, WHOLE, Checkpoint, Refused, scan

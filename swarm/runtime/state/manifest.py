@@ -16,9 +16,9 @@ import msgpack
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import DTYPE_BYTES, TensorSpec, unpack_untrusted
+from murmura.protocols.models.state_calls import PartName
 from murmura.protocols.schema import Natural, Range, SchemaError, Size, encode
-from murmura.protocols.state_calls import PartName
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.wire.untrusted import decode_untrusted
 
 CHUNK_BYTES: Final = 1024 * 1024
 """One second at 8 Mbit/s, so little is lost when switching donors."""

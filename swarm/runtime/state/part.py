@@ -28,7 +28,7 @@ def _no_facts(version: int) -> PartFacts:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A complete state, such as `stage/2`, `model` or `expert/ffn.3.17`; see `protocols.state_calls`.
+    """A complete state, such as `stage/2`, `model` or `expert/ffn.3.17`; see `protocols.models.state_calls`.
 
     Complete means that it has everything the next step depends on.
     """

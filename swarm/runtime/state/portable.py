@@ -16,7 +16,7 @@ import torch
 from torch import Tensor
 
 from murmura.protocols.frames import TensorSpec
-from murmura.protocols.validation import Validation
+from murmura.protocols.learning.validation import Validation
 from murmura.swarm.runtime.hosting.adamw8 import decode_moment, encode_moment
 from murmura.swarm.runtime.hosting.finite import is_finite
 from murmura.swarm.runtime.hosting.flat import FlatLayout

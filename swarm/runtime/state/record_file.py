@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from murmura.protocols.ids import RunID
-from murmura.protocols.model_records import ModelRecord, recorded_standing
-from murmura.protocols.model_standing import ModelStanding
+from murmura.protocols.models.model_records import ModelRecord, recorded_standing
+from murmura.protocols.models.model_standing import ModelStanding
 from murmura.protocols.schema import Natural, encode
 from murmura.swarm.runtime.state.checkpoint import FOLDER
 from murmura.swarm.runtime.state.sealed import read_record, write_sealed
@@ -27,7 +27,7 @@ class SealedRecords:
     records: tuple[ModelRecord, ...]
 
     def standing(self, term: int, step: int) -> ModelStanding:
-        """See `protocols.model_standing.Judge`."""
+        """See `protocols.models.model_standing.Judge`."""
         return recorded_standing(self.records, term, step)
 
 

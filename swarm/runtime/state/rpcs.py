@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from murmura.protocols.formats import EMPTY, Format, plain
-from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply
+from murmura.protocols.models.state_calls import STATE_SERVICE, StateCall, StateReply
+from murmura.protocols.wire.formats import EMPTY, Format, plain
 from murmura.swarm.runtime.calls.rpc import Rpc
 from murmura.swarm.runtime.state.start_calls import START_SERVICE, start_reply_untrusted
 

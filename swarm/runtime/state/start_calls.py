@@ -8,9 +8,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, Final
 
+from murmura.protocols.models.state_calls import PartName
 from murmura.protocols.schema import Natural, Range, Size
-from murmura.protocols.state_calls import PartName
-from murmura.protocols.untrusted import decoder_of
+from murmura.protocols.wire.untrusted import decoder_of
 from murmura.swarm.runtime.state.checkpoint import HexDigest
 from murmura.swarm.runtime.state.manifest import TENSORS_MAX, NamedSpec
 

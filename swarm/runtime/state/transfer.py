@@ -15,7 +15,7 @@ from torch import Tensor
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.state_calls import StateCall, StateReply
+from murmura.protocols.models.state_calls import StateCall, StateReply
 from murmura.swarm.runtime.calls import Answer, Caller, Incoming, Refusal
 from murmura.swarm.runtime.hosting import spool
 from murmura.swarm.runtime.hosting.compute import ComputeThread

@@ -1,12 +1,12 @@
-"""Connects checkpoints with `protocols.model_records`. Does not import torch."""
+"""Connects checkpoints with `protocols.models.model_records`. Does not import torch."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
-from murmura.protocols.model_records import Position, StoredPart, records_of, usable
-from murmura.protocols.model_standing import Judge, without_evidence
+from murmura.protocols.models.model_records import Position, StoredPart, records_of, usable
+from murmura.protocols.models.model_standing import Judge, without_evidence
 from murmura.swarm.runtime.state.checkpoint import Checkpoint
 
 

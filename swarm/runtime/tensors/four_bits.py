@@ -23,7 +23,7 @@ import torch
 from torch import Tensor
 from torch.nn.functional import pad
 
-from murmura.protocols.activations import BLOCK
+from murmura.protocols.wire.activations import BLOCK
 
 ERROR: Final = 0.1
 """The typical error, relative to the norm of the values."""

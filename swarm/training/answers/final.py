@@ -10,7 +10,7 @@ from typing import Final, TypeAlias
 
 import trio
 
-from murmura.protocols.answers import Answers, answers_text
+from murmura.protocols.learning.answers import Answers, answers_text
 from murmura.protocols.run import RunSpec
 from murmura.swarm.training.answers.stored import Scored, read_scored, write_scored
 

@@ -15,8 +15,8 @@ from importlib.resources import files
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from murmura.protocols.answers import GeneralScore
-from murmura.protocols.evidence import ROWS_MIN
+from murmura.protocols.learning.answers import GeneralScore
+from murmura.protocols.learning.evidence import ROWS_MIN
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.swarm.inputs.data.chat.errors import UnsupportedError

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from murmura.protocols.answers import AnswerKind
+from murmura.protocols.learning.answers import AnswerKind
 from murmura.swarm.inputs.data.tasks.kinds import are_classes, are_short
 from murmura.swarm.training.answers.asking import batches_of, complete
 from murmura.swarm.training.answers.matching import Verdict, final_part

@@ -8,8 +8,8 @@ from typing import Final, TypeAlias
 
 import numpy as np
 
-from murmura.protocols.answers import Answers, PairScore
-from murmura.protocols.evidence import ROWS_MIN
+from murmura.protocols.learning.answers import Answers, PairScore
+from murmura.protocols.learning.evidence import ROWS_MIN
 from murmura.swarm.inputs.data.corpus.split import Corpus, Pair
 from murmura.swarm.training.answers.questions import shuffled
 from murmura.swarm.training.answers.subject import Read

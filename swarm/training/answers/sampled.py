@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
-from murmura.protocols.answers import AnswerKind, Answers, Score
-from murmura.protocols.evidence import ROWS_MIN, loss_change
+from murmura.protocols.learning.answers import AnswerKind, Answers, Score
+from murmura.protocols.learning.evidence import ROWS_MIN, loss_change
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.shown import duration
 from murmura.swarm.inputs.data.corpus.split import Corpus

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from murmura.protocols.answers import Answers
+from murmura.protocols.learning.answers import Answers
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.overfitting import Overfitting
 from murmura.protocols.schema import SchemaError, decode, encode

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, cast
 
 from torch import Tensor
 
-from murmura.protocols.evidence import ROWS_MIN
+from murmura.protocols.learning.evidence import ROWS_MIN
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.data.corpus.split import Corpus
 from murmura.swarm.inputs.huggingface.untuned import Untuned

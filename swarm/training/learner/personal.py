@@ -10,8 +10,8 @@ from typing import Final
 import torch
 from torch import Tensor
 
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.run import RunSpec
-from murmura.protocols.validation import Validation
 from murmura.swarm.inputs.kinds.opening import open_rows
 from murmura.swarm.runtime.hosting import spool
 from murmura.swarm.training.answers.questions import shuffled

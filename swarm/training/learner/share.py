@@ -11,7 +11,7 @@ import msgpack
 from murmura.protocols.claims import choose_partition
 from murmura.protocols.frames import number_untrusted
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import DirectoryRecord
+from murmura.protocols.wire.ports import DirectoryRecord
 from murmura.swarm.runtime.presence import Presence
 from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.training.learner.task import Batches, Task

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
-from murmura.protocols.answers import Answers, Earlier
+from murmura.protocols.learning.answers import Answers, Earlier
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.data.corpus.split import Corpus, Sequences
 from murmura.swarm.inputs.data.sequences import Batching, RunText, Sampler

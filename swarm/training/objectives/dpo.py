@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from murmura.protocols.answers import Answers, Earlier
-from murmura.protocols.evidence import loss_change
+from murmura.protocols.learning.answers import Answers, Earlier
+from murmura.protocols.learning.evidence import loss_change
 from murmura.swarm.inputs.data.corpus.packed import PackedSampler
 from murmura.swarm.inputs.data.corpus.split import Sequences, as_corpus
 from murmura.swarm.inputs.data.sequences import Batching, RunText, Sampler

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
-from murmura.protocols.answers import Answers, Earlier, GeneralScore, with_general
+from murmura.protocols.learning.answers import Answers, Earlier, GeneralScore, with_general
 from murmura.protocols.run import RunSpec
 from murmura.protocols.staged_inference.route import GenerationError
 from murmura.swarm.inputs.data.errors import DataError

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, cast
 
-from murmura.protocols.answers import Answers, Earlier
-from murmura.protocols.evidence import loss_change
+from murmura.protocols.learning.answers import Answers, Earlier
+from murmura.protocols.learning.evidence import loss_change
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.data.corpus.packed import PackedSampler
 from murmura.swarm.inputs.data.corpus.samplers import count_targets

@@ -17,8 +17,8 @@ import msgpack
 import torch
 from torch import Tensor
 
+from murmura.protocols.learning.step_sizes import StepSize
 from murmura.protocols.run import ScriptModelSpec
-from murmura.protocols.step_sizes import StepSize
 from murmura.swarm.runtime.hosting import spool
 from murmura.swarm.runtime.hosting.flat import FlatLayout
 from murmura.swarm.training.learner.model import NO_CORRECTION, Correction, TrainedBatch

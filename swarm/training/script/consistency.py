@@ -9,8 +9,8 @@ import logging
 from collections.abc import Sequence
 from typing import Final
 
-from murmura.protocols.fingerprint import Fingerprint, bounded, differences
 from murmura.protocols.ids import PeerID
+from murmura.protocols.models.fingerprint import Fingerprint, bounded, differences
 from murmura.protocols.shown import shown
 from murmura.swarm.training.script.identity import RUNNING_STATISTICS
 from murmura.swarm.training.script.unshared import UnsharedState

@@ -9,7 +9,8 @@ from typing import Final
 
 import trio
 
-from murmura.protocols.fingerprint import (
+from murmura.protocols.ids import PeerID
+from murmura.protocols.models.fingerprint import (
     FINGERPRINT_SERVICE,
     PAGE_ENTRIES,
     PAGES_MAX,
@@ -18,8 +19,7 @@ from murmura.protocols.fingerprint import (
     PageRequest,
     digest_of,
 )
-from murmura.protocols.formats import plain
-from murmura.protocols.ids import PeerID
+from murmura.protocols.wire.formats import plain
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming
 from murmura.swarm.runtime.calls.endpoints import Endpoint
 from murmura.swarm.runtime.calls.rpc import Rpc

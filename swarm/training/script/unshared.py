@@ -13,7 +13,7 @@ from typing import Any, Final
 import torch
 from torch import Tensor, nn
 
-from murmura.protocols.fingerprint import MODULE, TENSOR, Fingerprint
+from murmura.protocols.models.fingerprint import MODULE, TENSOR, Fingerprint
 from murmura.swarm.runtime.tensors.wire import bytes_of
 from murmura.swarm.training.script.attached import named_parameters
 from murmura.swarm.training.script.identity import Named, sample_of, unwrapped

@@ -23,7 +23,7 @@ from murmura.node.machine.host.page_link import page_link, stored_link
 from murmura.node.machine.host.paths import Paths
 from murmura.node.machine.network import Network
 from murmura.node.services import Service
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.swarm.mode import Progress
 from testkit.node.nodes import RUN_TOML, make_startup
 from testkit.patience import PATIENCE_S

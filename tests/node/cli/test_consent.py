@@ -19,7 +19,7 @@ from murmura.node.stored.run.last_run import RESTARTED, keep_last_run
 from murmura.node.stored.run.own_files import with_own_files
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.ids import RunID
-from murmura.protocols.invite import Invite
+from murmura.protocols.network.invite import Invite
 from testkit.fakes.signer import SeededSigner
 from testkit.node.nodes import RUN_TOML
 

@@ -20,7 +20,7 @@ from murmura.node.machine.host.screen import Screen
 from murmura.node.stored.forecast.joining import RunState
 from murmura.node.stored.forecast.memory import Memory
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.protocols.invite import Invite
+from murmura.protocols.network.invite import Invite
 from murmura.protocols.run import run_from_plain
 from murmura.swarm.inputs.kinds.models.huggingface import HuggingFaceKind
 from testkit.fakes.signer import SeededSigner

@@ -22,7 +22,7 @@ from murmura.node.stored.forecast.joining import RunState
 from murmura.node.stored.forecast.memory import resident_layers_max
 from murmura.node.stored.forecast.plan import plan_for
 from murmura.node.stored.forecast.requirements import Storage
-from murmura.protocols.notes import Level, Topic
+from murmura.protocols.learning.notes import Level, Topic
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.swarm.inputs.models.footprint import trained_parameters, whole
 from testkit.catalogue.plans import GROUP, JOBS, MACHINES, cell, machine_with, plan

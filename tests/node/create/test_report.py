@@ -15,7 +15,7 @@ from murmura.node.commands.create.drafting import draft_run
 from murmura.node.commands.create.kept import kept_path
 from murmura.node.stored.catalogue import generated_files
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.protocols.notes import Level, Note, Topic
+from murmura.protocols.learning.notes import Level, Note, Topic
 from testkit.attacks.small_run import write_text
 from testkit.node.create.findings import findings
 

@@ -29,7 +29,7 @@ from hivemind.utils import get_dht_time
 from hivemind.utils.timed_storage import ValueWithExpiration
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.records import Statement, key_digest
+from murmura.protocols.network.records import Statement, key_digest
 from murmura.protocols.schema import encode
 from testkit.fakes.signer import SeededSigner
 

@@ -33,7 +33,7 @@ from murmura.node.machine.dht.messages import (
 )
 from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.ids import PeerID
-from murmura.protocols.records import Statement, key_digest, open_record_untrusted
+from murmura.protocols.network.records import Statement, key_digest, open_record_untrusted
 from testkit.fakes.signer import SeededSigner
 
 pytestmark = pytest.mark.trio

@@ -68,7 +68,7 @@ import os
 from murmura.node.machine.dht.process.protocol import DHTID, DHTProtocol, StoredDictionaries
 from murmura.node.machine.dht.process.record_store import RecordStore, StoreLimits
 from murmura.protocols.ids import PeerID
-from murmura.protocols.records import RECORD_BYTES_MAX, Statement
+from murmura.protocols.network.records import RECORD_BYTES_MAX, Statement
 from hivemind.utils import get_dht_time
 
 now_s, digest, store = get_dht_time(), b"d" * 20, RecordStore(StoreLimits())

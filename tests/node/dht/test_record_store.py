@@ -9,7 +9,7 @@ from murmura.node.machine.dht.process.allowance import PEERS_MAX, Allowance
 from murmura.node.machine.dht.process.record_store import RecordStore, StoreLimits
 from murmura.node.machine.dht.record_cache import KEYS_MAX, RecordCache
 from murmura.protocols.ids import PeerID
-from murmura.protocols.records import Refusal, Statement, key_digest
+from murmura.protocols.network.records import Refusal, Statement, key_digest
 
 NOW_S = 1_700_000_000.0
 KEY, OTHER_KEY = key_digest("one"), key_digest("other")

@@ -10,7 +10,7 @@ from murmura.node.stored.history import output, timeline
 from murmura.node.stored.history.event_file import EventFile
 from murmura.node.stored.history.metrics_file import MetricsFile
 from murmura.node.stored.history.sampling import Observation, observe
-from murmura.protocols.validation import Validation
+from murmura.protocols.learning.validation import Validation
 from murmura.swarm.mode import Progress
 
 

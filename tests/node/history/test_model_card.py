@@ -11,8 +11,8 @@ from markdown_it import MarkdownIt
 
 from murmura.node.stored.history.contributions import unit_of
 from murmura.node.stored.history.model_card import is_section_edited, write_credits
-from murmura.protocols.contributions.report import Entry, summarize
 from murmura.protocols.ids import PeerID
+from murmura.protocols.member.contributions.report import Entry, summarize
 from murmura.protocols.run import HuggingFaceSpec
 from murmura.protocols.run.data import ScriptDataSpec
 from murmura.protocols.run.spec import run_from_plain

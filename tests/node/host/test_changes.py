@@ -7,7 +7,7 @@ from murmura.node.errors import ConfigError
 from murmura.node.machine.host.changes import FILE
 from murmura.node.machine.host.changing import outranked_flags, parse_changes, record_start
 from murmura.node.machine.host.config import NodeConfig, load
-from murmura.protocols.pausing import Hours, hours_from_text
+from murmura.protocols.member.pausing import Hours, hours_from_text
 
 
 @pytest.fixture(autouse=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from murmura.node.machine.host.clock import PEERS_MAX, ClockSkew, WallClock
-from murmura.protocols.records import SKEW_S_MAX
+from murmura.protocols.network.records import SKEW_S_MAX
 from testkit.fakes.signer import SeededSigner
 
 PEERS = [SeededSigner(seed).peer_id for seed in range(PEERS_MAX + 3)]

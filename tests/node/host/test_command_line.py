@@ -8,7 +8,7 @@ import pytest
 
 from murmura.node.machine.host.command_line import concealed, erase_secrets, revealed
 from murmura.protocols.ids import RunID
-from murmura.protocols.invite import Invite
+from murmura.protocols.network.invite import Invite
 from testkit.node.processes import Daemon, daemons, write_run_file
 from testkit.protocols.relays import TOKEN
 

@@ -18,7 +18,7 @@ from murmura.node.daemon.monitoring.heartbeat import beat, watch_health
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.logs import RepeatFilter
 from murmura.node.machine.host.systemd import Supervisor
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.swarm.mode import Progress
 from testkit.node.nodes import World, invite_of, open_world
 

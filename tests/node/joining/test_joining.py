@@ -19,14 +19,14 @@ from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.participation.public_status import public_status
 from murmura.node.errors import IdentityTakenError
 from murmura.node.machine.host.identity import Identity
-from murmura.protocols.duplicate import Start
 from murmura.protocols.founding import MODEL_HOLDER
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.duplicate import Start
+from murmura.protocols.member.lifecycle import LifecycleState
 from murmura.protocols.pipeline.view import Member, Record
-from murmura.protocols.ports import StreamClosedError
-from murmura.protocols.replies import Hello
 from murmura.protocols.run.public import STATUS_SERVICE, PublicStatus, public_status_untrusted
 from murmura.protocols.schema import decode, encode
+from murmura.protocols.wire.ports import StreamClosedError
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.mode import Progress
 from murmura.swarm.pipeline.recovery.journal import JOURNAL, Journal
 from murmura.swarm.runtime.calls import Caller, CallError

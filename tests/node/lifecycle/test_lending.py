@@ -17,7 +17,7 @@ from murmura.node.machine.lifecycle import pausing
 from murmura.node.machine.lifecycle.allowance import Allowance
 from murmura.node.machine.lifecycle.state import NodeLifecycle
 from murmura.node.stored.forecast.traffic import expected_traffic
-from murmura.protocols.pausing import Facts, Pausing
+from murmura.protocols.member.pausing import Facts, Pausing
 from murmura.protocols.run import run_from_plain
 from murmura.swarm.inputs.files.manifests import FILES_SERVICE
 from murmura.swarm.runtime.calls import CALL_FAILURES, Rates

@@ -15,8 +15,8 @@ from murmura.node.machine.host.config import load
 from murmura.node.machine.lifecycle import notices
 from murmura.node.machine.lifecycle.notices import Notices, cloud_of
 from murmura.node.machine.lifecycle.state import NodeLifecycle
-from murmura.protocols.lifecycle import LifecycleState
-from murmura.protocols.notices import Cloud, NoticeError, NoticePoll
+from murmura.protocols.member.lifecycle import LifecycleState
+from murmura.protocols.member.notices import Cloud, NoticeError, NoticePoll
 from testkit.fakes.metadata import MetadataServer, served
 from testkit.patience import PATIENCE_S
 

@@ -12,7 +12,7 @@ import trio.testing
 
 from murmura.node.machine.lifecycle.signals import watch_signals
 from murmura.node.machine.lifecycle.state import NodeLifecycle
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.lifecycle import LifecycleState
 
 DRAIN_S = 20.0
 

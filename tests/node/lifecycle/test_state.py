@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from murmura.node.machine.lifecycle.state import NodeLifecycle
-from murmura.protocols.lifecycle import LifecycleState
+from murmura.protocols.member.lifecycle import LifecycleState
 
 
 @pytest.mark.trio

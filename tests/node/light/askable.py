@@ -10,11 +10,11 @@ from murmura.node.machine.host.clock import unix_s
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.p2pd.host import P2pdHost
 from murmura.node.machine.p2pd.process import P2pdOptions
-from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.replies import ErrorReply, Hello
 from murmura.protocols.run.public import PublicStatus
 from murmura.protocols.schema import encode
+from murmura.protocols.wire.handshake import check_hello, protocol_of
+from murmura.protocols.wire.replies import ErrorReply, Hello
 from murmura.swarm.runtime.calls import Answer, Incoming
 
 RUN = RunID(b"r" * 32)

@@ -21,7 +21,7 @@ from murmura.node.machine.light.by_p2pd import Questions
 from murmura.node.machine.light.question import read_target
 from murmura.node.machine.light.short_p2pd import ShortP2pd
 from murmura.node.machine.p2pd.binary import find_p2pd
-from murmura.protocols.invite import Invite
+from murmura.protocols.network.invite import Invite
 from murmura.swarm.runtime.calls import Service
 from testkit.fakes.signer import SeededSigner
 from testkit.patience import PATIENCE_S

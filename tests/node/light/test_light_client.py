@@ -17,7 +17,7 @@ import trio
 
 from murmura.node import exit_codes
 from murmura.node.machine.light.by_libp2p import Rounds
-from murmura.protocols.invite import Invite
+from murmura.protocols.network.invite import Invite
 from murmura.swarm.runtime.calls import Service
 from testkit.fakes.signer import SeededSigner
 from testkit.patience import PATIENCE_S

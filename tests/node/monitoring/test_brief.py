@@ -7,12 +7,12 @@ import pytest
 
 from murmura.node.daemon.monitoring.brief import Brief, possible_joiners
 from murmura.node.stored.status_view.figures import ProgressFigures
-from murmura.protocols.answers import Answers, GeneralScore, Score
-from murmura.protocols.evidence import LossChange
 from murmura.protocols.ids import RunID
-from murmura.protocols.invite import Invite
+from murmura.protocols.learning.answers import Answers, GeneralScore, Score
+from murmura.protocols.learning.evidence import LossChange
+from murmura.protocols.learning.validation import ValidationHistory
+from murmura.protocols.network.invite import Invite
 from murmura.protocols.run.overfitting import Overfitting
-from murmura.protocols.validation import ValidationHistory
 from testkit.fakes.signer import SeededSigner
 
 

@@ -18,7 +18,7 @@ from murmura.node.machine.host.config import load
 from murmura.node.machine.host.logs import TerminalFormatter
 from murmura.node.machine.lifecycle.state import NodeLifecycle
 from murmura.node.stored.run.join_command import JoinCommand
-from murmura.protocols.answers import Answers, Score
+from murmura.protocols.learning.answers import Answers, Score
 from murmura.protocols.run.data import ChatsSpec, TurnsSpec
 from murmura.swarm.mode import Progress
 from testkit.swarm.tiny import tiny_run

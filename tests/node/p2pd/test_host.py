@@ -22,10 +22,10 @@ from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.p2pd.client import ControlClient
 from murmura.node.machine.p2pd.host import P2pdHost
 from murmura.protocols.frames import TensorSpec
-from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import RunID
-from murmura.protocols.ports import PeerUnreachableError, StreamClosedError
-from murmura.protocols.replies import Hello
+from murmura.protocols.wire.handshake import check_hello, protocol_of
+from murmura.protocols.wire.ports import PeerUnreachableError, StreamClosedError
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import (
     Answer,
     Caller,

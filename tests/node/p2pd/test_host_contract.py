@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from murmura.protocols.ports import Host
+from murmura.protocols.wire.ports import Host
 from testkit.ports.host import HostContract
 from tests.node.p2pd import hosts
 

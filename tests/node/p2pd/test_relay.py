@@ -18,8 +18,8 @@ from murmura.node.machine.p2pd.hop import HOP, STOP, Status, hop_answer, read_me
 from murmura.node.machine.p2pd.host import P2pdHost
 from murmura.node.machine.p2pd.relay import Relay
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import PeerUnreachableError, Stream, StreamClosedError
-from murmura.protocols.relaying import RelayLimits
+from murmura.protocols.network.relaying import RelayLimits
+from murmura.protocols.wire.ports import PeerUnreachableError, Stream, StreamClosedError
 from murmura.swarm.runtime.calls import Guard, Rates
 from testkit.fakes.host import MemoryNetwork
 from testkit.fakes.signer import SeededSigner

@@ -12,7 +12,7 @@ import trio
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.reachability.punching import Punching
 from murmura.protocols.ids import PeerID
-from murmura.protocols.punching import PUNCH_SERVICE, PunchRequest
+from murmura.protocols.network.punching import PUNCH_SERVICE, PunchRequest
 from murmura.protocols.schema import encode
 from murmura.swarm.runtime.calls import CallError
 from testkit.node.nodes import World, invite_of, open_world

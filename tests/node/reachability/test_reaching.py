@@ -13,9 +13,9 @@ import trio
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.reachability.reaching import LIBP2P_GREETING, Reaching, tcp_ports
 from murmura.protocols.ids import PeerID
-from murmura.protocols.reach import REACH_SERVICE, Reach, ReachRequest, Way
-from murmura.protocols.replies import Hello
+from murmura.protocols.network.reach import REACH_SERVICE, Reach, ReachRequest, Way
 from murmura.protocols.schema import encode
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import Caller, CallError
 from testkit.fakes.signer import SeededSigner
 from testkit.node.nodes import invite_of, open_world

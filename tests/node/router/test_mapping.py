@@ -14,7 +14,7 @@ from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.public_address import CHECK_S, PublicAddresses
 from murmura.node.machine.router.gateway import Gateway, PortTakenError, RouterError
 from murmura.node.machine.router.mapping import PortMapping
-from murmura.protocols.nat_pmp import Lease
+from murmura.protocols.network.nat_pmp import Lease
 from murmura.swarm.runtime.system.routes import gateway_in
 
 INNER = 4001

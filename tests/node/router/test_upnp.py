@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from murmura.node.machine.router.gateway import Gateway, PortTakenError, RouterError
 from murmura.node.machine.router.upnp import UpnpRouter
-from murmura.protocols import nat_pmp, upnp
+from murmura.protocols.network import nat_pmp, upnp
 
 KIND = "urn:schemas-upnp-org:service:WANIPConnection:1"
 HOST = "127.0.0.1"

@@ -9,9 +9,9 @@ import torch
 
 from murmura.node.errors import NodeError
 from murmura.node.stored.amendments.store import Store
-from murmura.protocols.amendments.amendment import CONTINUE, Recut
+from murmura.protocols.learning.validation import Validation
+from murmura.protocols.owner.amendments.amendment import CONTINUE, Recut
 from murmura.protocols.run import run_from_plain
-from murmura.protocols.validation import Validation
 from murmura.swarm.runtime.state.best import BestStore
 from murmura.swarm.runtime.state.best_files import BestPart, read_history, scan_best
 from murmura.swarm.runtime.state.checkpoint import scan

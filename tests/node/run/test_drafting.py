@@ -11,8 +11,8 @@ from murmura.node.machine.host.paths import Paths
 from murmura.node.stored.amendments import signing
 from murmura.node.stored.amendments.drafting import Drafter, NewLength, Request
 from murmura.node.stored.amendments.store import Store
-from murmura.protocols.amendments.chain import Chain
-from murmura.protocols.amendments.standing import Standing
+from murmura.protocols.owner.amendments.chain import Chain
+from murmura.protocols.owner.amendments.standing import Standing
 from murmura.protocols.run import StartSpec, run_from_plain
 from testkit.protocols.chains import OWNER, PLAIN, STRANGER, amended, phase
 

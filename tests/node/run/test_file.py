@@ -21,7 +21,7 @@ from murmura.node.stored.run_file.reading import (
     read_run_file,
     warnings_about,
 )
-from murmura.protocols.invite import Invite
+from murmura.protocols.network.invite import Invite
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run import AdamWSpec, SgdSpec, run_from_canonical_bytes_untrusted
 from murmura.swarm.mode_info import NodeOptions

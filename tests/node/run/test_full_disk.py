@@ -22,8 +22,8 @@ from murmura.node.machine.host.files import write_atomically
 from murmura.node.stored.amendments.store import Store
 from murmura.node.stored.checkpoints.room import Room
 from murmura.node.stored.checkpoints.service import Checkpoints
-from murmura.protocols.amendments.amendment import Access
-from murmura.protocols.validation import Validation
+from murmura.protocols.learning.validation import Validation
+from murmura.protocols.owner.amendments.amendment import Access
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.pipeline.recovery.journal import Journal
 from murmura.swarm.runtime.hosting import spool

@@ -20,7 +20,7 @@ from murmura.node.stored.run.membership import (
     with_members,
 )
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.invite import Invite, invite_from_text
+from murmura.protocols.network.invite import Invite, invite_from_text
 from testkit.fakes.signer import SeededSigner
 from testkit.node.nodes import RUN_TOML, make_startup
 

@@ -1,7 +1,7 @@
 """Which relay a start uses."""
 
 from murmura.node.stored.run.relay_pass import resolve_pass
-from murmura.protocols.invite import Invite
+from murmura.protocols.network.invite import Invite
 from testkit.protocols.relays import ONE, OTHER, TOKEN
 
 

@@ -19,7 +19,7 @@ from murmura.node.commands.script.attach import attach
 from murmura.node.commands.script.join import Swarm
 from murmura.node.commands.script.optimizer import Strategy
 from murmura.node.errors import ConfigError, NodeError
-from murmura.protocols.divergence import Divergence
+from murmura.protocols.learning.divergence import Divergence
 from murmura.protocols.run import run_from_canonical_bytes_untrusted
 from testkit.node.script.attaching import TOGETHER, make_model, run_of, script, train
 from testkit.node.script.scripts import play

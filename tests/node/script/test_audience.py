@@ -11,7 +11,7 @@ import torch
 import murmura
 from murmura.node.errors import ConfigError
 from murmura.protocols.ids import RunID
-from murmura.protocols.invite import Invite, invite_from_text
+from murmura.protocols.network.invite import Invite, invite_from_text
 
 ROOT = Path(__file__).parents[3]
 LOOPBACK = ["/ip4/127.0.0.1/tcp/0"]

@@ -15,8 +15,8 @@ from torch import nn
 
 import murmura
 from murmura.node.commands.script.join import Swarm
-from murmura.protocols.fingerprint import PAGE_ENTRIES, Page, bounded, differences, digest_of
 from murmura.protocols.ids import PeerID
+from murmura.protocols.models.fingerprint import PAGE_ENTRIES, Page, bounded, differences, digest_of
 from murmura.protocols.schema import decode, encode
 from murmura.swarm.runtime.calls import Answer, Incoming
 from murmura.swarm.runtime.calls.endpoints import HEADER_BYTES

@@ -9,7 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import murmura
-from murmura.protocols.step_sizes import RATIO_MAX, StepSize, step_size_untrusted, step_weight
+from murmura.protocols.learning.step_sizes import (
+    RATIO_MAX,
+    StepSize,
+    step_size_untrusted,
+    step_weight,
+)
 from testkit.node.script.attaching import run_of
 from testkit.node.script.scripts import play
 from testkit.patience import PATIENCE_S

@@ -17,9 +17,9 @@ from murmura.node.daemon.participation.participation import Participation
 from murmura.node.daemon.security.allowlist import FILE, Allowlist
 from murmura.node.errors import ControlError
 from murmura.node.machine.host.identity import Identity
-from murmura.protocols.allowlist import Introduction, new_list
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID
+from murmura.protocols.member.allowlist import Introduction, new_list
 from murmura.swarm.runtime.calls import CALL_FAILURES
 from testkit.fakes.signer import SeededSigner
 from testkit.node.nodes import RUN_TOML, World, invite_of

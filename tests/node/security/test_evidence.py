@@ -11,7 +11,7 @@ import trio
 from murmura.node.daemon.monitoring.status import unhealthy_reasons
 from murmura.node.daemon.security import evidence
 from murmura.node.daemon.training.building import evidence_of
-from murmura.protocols import bans
+from murmura.protocols.member import bans
 from murmura.protocols.verification.evidence import Contradiction, encode_evidence
 from murmura.protocols.verification.statements import digest, sign
 from testkit.fakes.signer import SeededSigner

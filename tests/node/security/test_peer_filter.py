@@ -12,7 +12,12 @@ from trio.testing import MockClock
 
 from murmura.node.machine.peer_filter import FilteredDirectory, FilteredHost
 from murmura.protocols.ids import PeerID
-from murmura.protocols.ports import DirectoryRecord, Host, PeerUnreachableError, StreamClosedError
+from murmura.protocols.wire.ports import (
+    DirectoryRecord,
+    Host,
+    PeerUnreachableError,
+    StreamClosedError,
+)
 from testkit.fakes.directory import MemoryDht
 from testkit.fakes.host import MemoryNetwork
 from testkit.fakes.signer import SeededSigner

@@ -14,7 +14,7 @@ from murmura.node.daemon.monitoring.presence import for_members
 from murmura.node.daemon.monitoring.terminal import progress_line
 from murmura.node.http.redaction import redacted
 from murmura.node.stored.status_view.view import view_of
-from murmura.protocols.presence import PROBLEM_MAX
+from murmura.protocols.member.presence import PROBLEM_MAX
 from tests.node.cli.samples import (
     NOTICES,
     PEER,

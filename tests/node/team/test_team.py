@@ -23,8 +23,8 @@ from murmura.node.stored.team import queueing
 from murmura.node.stored.team.entering import with_team_run
 from murmura.node.stored.team.queueing import Queue
 from murmura.node.stored.team.store import RunSettings, Teams
-from murmura.protocols.amendments.amendment import Access
-from murmura.protocols.invite import invite_from_text
+from murmura.protocols.network.invite import invite_from_text
+from murmura.protocols.owner.amendments.amendment import Access
 from testkit.node.nodes import invite_of, open_world
 from testkit.node.owners import security_table
 from testkit.protocols.chains import OWNER, STRANGER

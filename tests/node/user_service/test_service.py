@@ -16,7 +16,7 @@ from murmura.node.machine.host.changing import record_start
 from murmura.node.machine.host.config import load
 from murmura.node.machine.host.files import exclusive
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.invite import Invite
+from murmura.protocols.network.invite import Invite
 from testkit.node.processes import REPOSITORY, write_run_file
 
 ADDRESS = f"/ip4/127.0.0.1/tcp/1/p2p/{PeerID.from_ed25519(bytes(32))}"

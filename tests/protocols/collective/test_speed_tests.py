@@ -5,7 +5,7 @@ import pytest
 from murmura.protocols.collective.plan import Plan, Share
 from murmura.protocols.collective.speed_tests import DIGEST_VALUES, Speed, digests_match, speed_test
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.wire.untrusted import decode_untrusted
 
 
 @pytest.mark.parametrize("scale", [1e-9, 1.0, 1e9])

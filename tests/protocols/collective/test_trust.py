@@ -20,7 +20,7 @@ from murmura.protocols.collective.trust import (
 )
 from murmura.protocols.collective.votes import Vote, VoteWanted
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.wire.untrusted import decode_untrusted
 from tests.sim.collective.world import peer
 
 GROSS = Fault("gross", FAULTS_MAX)

@@ -11,7 +11,7 @@ from murmura.protocols.moe.checks.bound import GradientBound
 from murmura.protocols.moe.checks.standing import Standing, Verdict
 from murmura.protocols.moe.membership import DISTRUST_S
 from murmura.protocols.moe.uid import ExpertUID
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.wire.untrusted import decode_untrusted
 
 PEERS = [PeerID(b"n%d" % number) for number in range(8)]
 ME, HOST, FIRST, SECOND = PEERS[:4]

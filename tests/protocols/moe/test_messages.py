@@ -26,7 +26,7 @@ from murmura.protocols.moe.messages import (
     uid_untrusted,
 )
 from murmura.protocols.moe.uid import SIZE_MAX, ExpertUID, Grid, Prefix
-from murmura.protocols.records import VALUE_BYTES_MAX
+from murmura.protocols.network.records import VALUE_BYTES_MAX
 
 OFFER = SnapshotOffer("ffn0.3.1", 2, 17, bytes(32), PeerID(b"host"), bytes(64))
 plain = st.recursive(

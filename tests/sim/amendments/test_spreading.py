@@ -4,8 +4,9 @@ from dataclasses import replace
 import pytest
 
 from murmura.node.machine.host.identity import verify_signature as verify
-from murmura.protocols.amendments.chain import Chain, Links, Rank
-from murmura.protocols.amendments.follower import (
+from murmura.protocols.core import Blame, ContactsFound, Received
+from murmura.protocols.owner.amendments.chain import Chain, Links, Rank
+from murmura.protocols.owner.amendments.follower import (
     Adopt,
     Amended,
     Enter,
@@ -14,7 +15,6 @@ from murmura.protocols.amendments.follower import (
     Prepare,
     Prepared,
 )
-from murmura.protocols.core import Blame, ContactsFound, Received
 from testkit.protocols.chains import OWNER, RUN, STRANGER, link, phase
 from tests.sim.engine.checker import Checker, ViolationError, on
 from tests.sim.engine.faults import Faults

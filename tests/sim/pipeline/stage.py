@@ -2,7 +2,7 @@
 
 A "gradient" is a Counter of microbatches, so the checkers see what was really summed; a "state" is a digest of all
 gradients applied so far. What the real shells promise each other is kept here too: a snapshot is of one step and is
-kept for the last two newcomers. What a newcomer loads, and when, the real core decides (protocols.state).
+kept for the last two newcomers. What a newcomer loads, and when, the real core decides (protocols.models.state).
 """
 
 from __future__ import annotations
@@ -17,6 +17,19 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 from murmura.protocols.core import Tick
 from murmura.protocols.ids import PeerID
+from murmura.protocols.models.state import (
+    DonorsLeft,
+    Effect,
+    Event,
+    FetchBroken,
+    Fetched,
+    FetchFrom,
+    GiveUp,
+    LoadFetched,
+    RootNamed,
+    StateFetch,
+    StepCommitted,
+)
 from murmura.protocols.pipeline.events import (
     Admitted,
     FetchFailed,
@@ -39,20 +52,7 @@ from murmura.protocols.pipeline.routing.trainer_events import (
 )
 from murmura.protocols.pipeline.steps.tally import Attempt, Refusal, Settled, Tally, Work
 from murmura.protocols.pipeline.view import MICROBATCHES_MAX, Ballot, Record, ids_of
-from murmura.protocols.replies import ErrorCode
-from murmura.protocols.state import (
-    DonorsLeft,
-    Effect,
-    Event,
-    FetchBroken,
-    Fetched,
-    FetchFrom,
-    GiveUp,
-    LoadFetched,
-    RootNamed,
-    StateFetch,
-    StepCommitted,
-)
+from murmura.protocols.wire.replies import ErrorCode
 from tests.sim.engine.compute import SimCompute
 from tests.sim.pipeline.exchange import Gradient, digest_of
 from tests.sim.pipeline.notes import Counted, SaidVoid

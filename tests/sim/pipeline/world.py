@@ -19,7 +19,7 @@ from murmura.protocols.pipeline.routing.trainer_events import (
     CallFailed,
 )
 from murmura.protocols.pipeline.view import Record
-from murmura.protocols.replies import ErrorCode
+from murmura.protocols.wire.replies import ErrorCode
 from tests.sim.engine.call import Call
 from tests.sim.engine.checker import Checker
 from tests.sim.engine.world import World

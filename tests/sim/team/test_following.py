@@ -5,10 +5,10 @@ import pytest
 
 from murmura.node.machine.host.identity import Identity
 from murmura.node.machine.host.identity import verify_signature as verify
-from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.core import ContactsFound, Received, Send
-from murmura.protocols.invite import Invite
-from murmura.protocols.team.announcement import (
+from murmura.protocols.network.invite import Invite
+from murmura.protocols.owner.amendments.amendment import Access
+from murmura.protocols.owner.team.announcement import (
     EARLIER_MAX,
     Announcement,
     EarlierRun,
@@ -16,7 +16,7 @@ from murmura.protocols.team.announcement import (
     content_of,
     with_run,
 )
-from murmura.protocols.team.member import Enter, Founded, Keep, Member, Question, Reply
+from murmura.protocols.owner.team.member import Enter, Founded, Keep, Member, Question, Reply
 from testkit.protocols.chains import OWNER, RUN, STRANGER
 from tests.sim.engine.checker import Checker, ViolationError, on
 from tests.sim.engine.faults import Faults

@@ -20,7 +20,7 @@ CHUNKS = 4
 
 
 class SimSigner:
-    """Implements protocols.ports.Signer at the price of a hash. Whoever lies could forge it, and does not."""
+    """Implements protocols.wire.ports.Signer at the price of a hash. Whoever lies could forge it, and does not."""
 
     def __init__(self, peer_id: PeerID) -> None:
         self.peer_id = peer_id

@@ -11,10 +11,10 @@ import trio
 
 from murmura.node.machine.host.identity import verify_signature
 from murmura.node.stored.checkpoints.service import Checkpoints
-from murmura.protocols.amendments.amendment import Access
 from murmura.protocols.ids import PeerID
-from murmura.protocols.replies import Hello
+from murmura.protocols.owner.amendments.amendment import Access
 from murmura.protocols.routed.card import Card
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.inputs.files.manifests import FILES_SERVICE
 from murmura.swarm.mode import RunContext
 from murmura.swarm.mode_info import NodeOptions

@@ -13,8 +13,8 @@ from murmura.node.daemon.files.transfers import Transfers
 from murmura.node.stored.checkpoints.room import Room
 from murmura.node.stored.run.membership import Membership
 from murmura.protocols.frames import Limits
-from murmura.protocols.ports import PeerUnreachableError
-from murmura.protocols.replies import Hello
+from murmura.protocols.wire.ports import PeerUnreachableError
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.inputs.files.manifests import FILES_SERVICE
 from murmura.swarm.runtime.calls import Caller, Rates
 from murmura.swarm.runtime.calls.endpoints import Endpoint, Endpoints

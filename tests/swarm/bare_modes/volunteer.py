@@ -24,8 +24,8 @@ from murmura.node.stored.checkpoints.service import Checkpoints
 from murmura.node.stored.run.begun import StartMarker
 from murmura.node.stored.run.membership import Membership
 from murmura.protocols.collective.recipe import Cost
-from murmura.protocols.records import Statement
-from murmura.protocols.replies import Hello
+from murmura.protocols.network.records import Statement
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.collective.mode import CollectiveMode
 from murmura.swarm.collective.replica.replica import Replica
 from murmura.swarm.mode import Progress, RunContext

@@ -9,7 +9,7 @@ import pytest
 import torch
 
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.protocols.models.state_calls import STATE_SERVICE
 from murmura.swarm.collective import methods
 from murmura.swarm.collective.methods import method_named
 from murmura.swarm.collective.replica.history import History

@@ -13,8 +13,8 @@ import murmura
 from murmura.protocols.collective.one_byte import coefficients, seed_of
 from murmura.protocols.collective.plan import member_name
 from murmura.protocols.ids import PeerID
+from murmura.protocols.models.state_calls import STATE_SERVICE
 from murmura.protocols.schema import SchemaError
-from murmura.protocols.state_calls import STATE_SERVICE
 from murmura.swarm.collective.assembly import choose_parts
 from murmura.swarm.collective.replica.history import History
 from murmura.swarm.runtime.averaging.exchange import _hash

@@ -10,9 +10,9 @@ import torch
 
 from murmura.protocols.collective.messages import RoundBegins, StatusWanted, encode_message
 from murmura.protocols.collective.rounds import FIRST_HASH
-from murmura.protocols.replies import Hello
+from murmura.protocols.models.state_calls import STATE_SERVICE, StateCall
 from murmura.protocols.schema import encode
-from murmura.protocols.state_calls import STATE_SERVICE, StateCall
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.peer import COLLECTIVE_SERVICE
 from murmura.swarm.collective.replica.history import History

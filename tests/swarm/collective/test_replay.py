@@ -7,7 +7,7 @@ import torch
 import trio
 
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.protocols.state_calls import STATE_SERVICE
+from murmura.protocols.models.state_calls import STATE_SERVICE
 from murmura.swarm.collective import replay
 from murmura.swarm.collective.replica.replica import Replica
 from testkit.attacks.defended import EARLIER, assert_one_model

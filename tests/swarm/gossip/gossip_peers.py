@@ -22,8 +22,8 @@ from murmura.protocols.gossip.messages import (
 )
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.replies import Hello
 from murmura.protocols.run import DigitsSpec, MlpSpec, RunSpec, SgdSpec, TrainingSpec
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.gossip.models import Models
 from murmura.swarm.gossip.peer import GOSSIP_SERVICE, GossipHooks, GossipPeer
 from murmura.swarm.mode import RunContext

@@ -12,7 +12,6 @@ import torch
 import trio
 from torch import Tensor
 
-from murmura.protocols.handshake import protocol_of
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.pipeline.calls import WorkCall
 from murmura.protocols.pipeline.grants import Grant, statement
@@ -20,9 +19,10 @@ from murmura.protocols.pipeline.messages import Message, encode_message
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.pipeline.steps.leases import first_generation
 from murmura.protocols.pipeline.view import pack_ids
-from murmura.protocols.replies import ErrorCode, Hello
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import encode
+from murmura.protocols.wire.handshake import protocol_of
+from murmura.protocols.wire.replies import ErrorCode, Hello
 from murmura.swarm.runtime.calls import Answer, Caller, CallError
 from murmura.swarm.runtime.tensors.wire import to_wire
 from testkit.fakes.signer import SeededSigner

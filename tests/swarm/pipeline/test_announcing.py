@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable
 
 import trio
 
+from murmura.protocols.network.records import run_key
 from murmura.protocols.pipeline.messages import Announcement, encode_announcement
-from murmura.protocols.records import run_key
 from murmura.swarm.pipeline.announcing import ANNOUNCEMENTS_TOPIC
 from testkit import virtual_time
 from testkit.fakes.signer import SeededSigner

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from murmura.protocols.amendments.amendment import Recut
+from murmura.protocols.owner.amendments.amendment import Recut
 from murmura.protocols.pipeline.performance import Capacity, Offer, Performance, Timing
 from murmura.protocols.pipeline.view import SPARE, Record
 from murmura.swarm.pipeline.planning.arranging import Arranger, joiner_ready_s

@@ -13,9 +13,9 @@ import pytest
 import torch
 import trio
 
+from murmura.protocols.models.state import StateFetch
 from murmura.protocols.run import DeadlineSpec, RunSpec
 from murmura.protocols.schema import SchemaError
-from murmura.protocols.state import StateFetch
 from murmura.swarm.inputs.models.cut import Cut, layers_for_memory
 from murmura.swarm.pipeline.export import export_run
 from murmura.swarm.pipeline.planning.sizing import placement_of

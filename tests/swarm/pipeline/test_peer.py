@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from murmura.protocols.core import PeerDown
 from murmura.protocols.ids import PeerID
+from murmura.protocols.models.state_calls import StateCall
 from murmura.protocols.pipeline.calls import PartCall
 from murmura.protocols.pipeline.events import Admitted, DiscardGradient, StateLoaded
 from murmura.protocols.pipeline.messages import (
@@ -29,7 +30,6 @@ from murmura.protocols.pipeline.messages import (
 )
 from murmura.protocols.pipeline.view import Ballot, Member, MemberTally, Record, pack_ids
 from murmura.protocols.schema import encode
-from murmura.protocols.state_calls import StateCall
 from murmura.swarm.pipeline.stage.state import StageState
 from murmura.swarm.runtime.calls import CallError
 from testkit import virtual_time

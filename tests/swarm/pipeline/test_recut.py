@@ -10,13 +10,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from murmura.protocols.errors import RemoteProtocolError
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.pipeline.performance import (
     Capacity,
     Performance,
     Timing,
     performance_untrusted,
 )
-from murmura.protocols.validation import Validation
 from murmura.swarm.pipeline.planning.arranging import Arranger
 from murmura.swarm.pipeline.planning.bottleneck import bottleneck_of
 from murmura.swarm.pipeline.planning.machines import capacity_of, machines_of

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 import trio
 
+from murmura.protocols.models.state_calls import StateCall
 from murmura.protocols.pipeline.messages import Accept, Accepted, Records, Reduce
 from murmura.protocols.run import AdamWSpec, RunSpec
-from murmura.protocols.state_calls import StateCall
 from murmura.swarm.pipeline.export import export_run
 from murmura.swarm.pipeline.reference import parameter_difference
 from murmura.swarm.results.export.single_file import load_model

@@ -7,9 +7,9 @@ import pytest
 import trio
 
 from murmura.node.stored.members import known_members
-from murmura.protocols.amendments.amendment import Access
-from murmura.protocols.answers import Answers, Score
-from murmura.protocols.evidence import LossChange
+from murmura.protocols.learning.answers import Answers, Score
+from murmura.protocols.learning.evidence import LossChange
+from murmura.protocols.owner.amendments.amendment import Access
 from murmura.swarm.inputs.data.corpus.split import keys_digest
 from murmura.swarm.routed import training
 from murmura.swarm.training.learner.learner import Learner

@@ -42,10 +42,10 @@ from murmura.node.stored.moved_files import follow_moves
 from murmura.node.stored.run.last_run import addressed_run
 from murmura.node.stored.run_file.file_places import with_model_folder
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.protocols.allowlist import ALLOWED_MAX
-from murmura.protocols.amendments.amendment import CONTINUE
-from murmura.protocols.amendments.chain import Chain
 from murmura.protocols.ids import PeerID
+from murmura.protocols.member.allowlist import ALLOWED_MAX
+from murmura.protocols.owner.amendments.amendment import CONTINUE
+from murmura.protocols.owner.amendments.chain import Chain
 from murmura.protocols.shown import shown
 
 _PEER_OPTIONS: Final = ("allow", "disallow", "ban", "unban")

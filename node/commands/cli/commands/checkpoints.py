@@ -35,10 +35,10 @@ from murmura.node.stored.run import model_store
 from murmura.node.stored.run.disk import EARLIER, checkpoint_bytes, checkpoint_folders
 from murmura.node.stored.run.siblings import node_folders
 from murmura.node.stored.runs import stored_runs
+from murmura.protocols.learning.validation import Validation
 from murmura.protocols.run import StartSpec
 from murmura.protocols.schema import encode
 from murmura.protocols.shown import duration, shown, size_text
-from murmura.protocols.validation import Validation
 from murmura.swarm.inputs.model_files.cache_folder import QUANTIZED, clear_cache
 from murmura.swarm.inputs.model_files.folder import is_gguf
 from murmura.swarm.mode_info import EXPORT_DTYPES, ExportOptions, Merge

@@ -216,7 +216,7 @@ def data(
 
 
 def _check_invite(text: str) -> None:
-    from murmura.protocols.invite import InviteError, invite_from_text
+    from murmura.protocols.network.invite import InviteError, invite_from_text
 
     try:
         invite_from_text(text)

@@ -8,7 +8,7 @@ import click
 
 from murmura.node.commands.cli.chosen_node import ChosenNode
 from murmura.node.commands.cli.options import json_option, node_options, print_json
-from murmura.protocols.codes import compacted
+from murmura.protocols.network.codes import compacted
 
 _ANSWER_S: Final = 90.0
 

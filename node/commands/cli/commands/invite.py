@@ -11,7 +11,7 @@ import click
 from murmura.node.commands.cli.chosen_node import ChosenNode
 from murmura.node.commands.cli.options import json_option, node_options, print_json
 from murmura.node.commands.doctor.from_outside import only_at_home
-from murmura.protocols.addresses import host_of, is_loopback, is_public
+from murmura.protocols.network.addresses import host_of, is_loopback, is_public
 
 
 @click.command()
@@ -77,7 +77,7 @@ def command(*, run_file: Path | None = None, as_json: bool, node: ChosenNode) ->
 def _new_invite(run_file: Path) -> str:
     """Return an invite with a new key and no address. Raises ConfigError."""
     from murmura.node.stored.run_file.reading import read_run_file
-    from murmura.protocols.invite import RUN_KEY_BYTES, Invite
+    from murmura.protocols.network.invite import RUN_KEY_BYTES, Invite
 
     run = read_run_file(run_file.expanduser())
     return Invite(run=run.run_id, run_key=secrets.token_bytes(RUN_KEY_BYTES)).to_text()

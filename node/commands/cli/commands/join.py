@@ -38,7 +38,7 @@ from murmura.node.stored.run.last_flags import restored_flags
 from murmura.node.stored.run.last_run import UNCONFIRMED, with_last_start
 from murmura.node.stored.run.membership import read_invite
 from murmura.node.stored.team.entering import with_team_run
-from murmura.protocols.invite import PREFIX, is_invite
+from murmura.protocols.network.invite import PREFIX, is_invite
 from murmura.protocols.shown import shown
 
 _SUMMARY: Final = {

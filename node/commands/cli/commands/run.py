@@ -26,7 +26,7 @@ from murmura.node.machine.host.config import (
     EffectiveSettings,
 )
 from murmura.node.machine.host.logs import flush_all, set_up_terminal
-from murmura.protocols.invite import is_invite
+from murmura.protocols.network.invite import is_invite
 from murmura.protocols.run import RunSpec
 from murmura.swarm.runtime.hosting.threads import disable_spinning
 

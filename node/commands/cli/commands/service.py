@@ -16,7 +16,7 @@ from murmura.node.commands.user_service.managers import service_manager
 from murmura.node.errors import ConfigError, UnavailableError
 from murmura.node.machine.host.config import EffectiveSettings
 from murmura.node.machine.host.hints import complete_hints
-from murmura.protocols.codes import TEXT_MAX, compacted
+from murmura.protocols.network.codes import TEXT_MAX, compacted
 from murmura.protocols.shown import shown
 
 

@@ -143,7 +143,7 @@ def _show_peer(address: str, invite: str | None, *, as_json: bool) -> int:
 
 
 def _refuse_wrong_address(address: str) -> None:
-    from murmura.protocols.invite import dial_problem
+    from murmura.protocols.network.invite import dial_problem
 
     problem = dial_problem(address)
     if problem is not None:

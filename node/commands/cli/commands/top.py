@@ -23,7 +23,7 @@ from murmura.node.stored.status_view.remote import NodeRow, rows_of
 from murmura.node.stored.status_view.roster import Roster
 from murmura.node.stored.status_view.view import view_of
 from murmura.protocols.ids import PeerID
-from murmura.protocols.invite import check_address, dial_problem
+from murmura.protocols.network.invite import check_address, dial_problem
 from murmura.protocols.shown import duration, shown
 from murmura.protocols.status.remote import TopRow
 

@@ -46,8 +46,8 @@ from murmura.node.stored.exports.destination import default_destination
 from murmura.node.stored.run.versions import other_versions
 from murmura.node.stored.run_file.file_places import remember_model_folder
 from murmura.node.stored.team.entering import is_team_run
-from murmura.protocols.invite import is_invite
-from murmura.protocols.notes import Level, Note
+from murmura.protocols.learning.notes import Level, Note
+from murmura.protocols.network.invite import is_invite
 from murmura.protocols.shown import shown
 
 _CHOICES: Final = {

@@ -6,7 +6,7 @@ import click
 
 from murmura.node.commands.cli.options import json_option, print_json
 from murmura.node.machine.host.build import build_id
-from murmura.protocols.replies import SOFTWARE_VERSION, WIRE_VERSION
+from murmura.protocols.wire.replies import SOFTWARE_VERSION, WIRE_VERSION
 
 
 @click.command()

@@ -42,7 +42,7 @@ from murmura.node.machine.dht.process.protocol import (
 from murmura.node.machine.dht.process.record_store import StoreLimits
 from murmura.node.machine.dht.process.search import Search
 from murmura.node.machine.host.identity import verify_signature
-from murmura.protocols.records import Statement, open_record_untrusted
+from murmura.protocols.network.records import Statement, open_record_untrusted
 
 log = logging.getLogger(__name__)
 

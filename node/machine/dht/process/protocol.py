@@ -41,7 +41,12 @@ from murmura.node.machine.host.identity import verify_signature
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID
-from murmura.protocols.records import RecordRefusedError, Refusal, Statement, open_record_untrusted
+from murmura.protocols.network.records import (
+    RecordRefusedError,
+    Refusal,
+    Statement,
+    open_record_untrusted,
+)
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ import heapq
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from murmura.protocols.records import Refusal, Statement
+from murmura.protocols.network.records import Refusal, Statement
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

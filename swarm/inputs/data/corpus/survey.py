@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Any, Final
 
-from murmura.protocols.evidence import ROWS_MIN
+from murmura.protocols.learning.evidence import ROWS_MIN
 from murmura.protocols.run import ExamplesSpec, HuggingFaceSpec
 from murmura.protocols.run.chat import ChatFormat
 from murmura.protocols.run.training import Goal

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from murmura.protocols.notes import Say, Topic
+from murmura.protocols.learning.notes import Say, Topic
 from murmura.protocols.shown import counted
 from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.data.examples.card import CARD

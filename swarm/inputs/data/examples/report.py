@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
-from murmura.protocols.notes import Note, Topic
+from murmura.protocols.learning.notes import Note, Topic
 from murmura.protocols.shown import counted, shown
 
 _REASONS_MAX: Final = 20

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
-from murmura.protocols.notes import Say
+from murmura.protocols.learning.notes import Say
 from murmura.protocols.run import ShardsSpec
 from murmura.protocols.run.data import HUB_NAME, CodePage
 from murmura.protocols.run.files import NamedFile, digest_of, list_of

@@ -10,7 +10,6 @@ from hypothesis import strategies as st
 
 from murmura.protocols.core import Received, Send
 from murmura.protocols.errors import RemoteProtocolError
-from murmura.protocols.formats import plain
 from murmura.protocols.pipeline.audits.core import Audits
 from murmura.protocols.pipeline.audits.disputes import AuditState, Suspension, has_faulty_work
 from murmura.protocols.pipeline.audits.events import Examined, Observed, Situation, StepChosen
@@ -26,6 +25,7 @@ from murmura.protocols.pipeline.copies.core import Copies
 from murmura.protocols.pipeline.messages import Reduce, encode_message
 from murmura.protocols.pipeline.view import Beginning
 from murmura.protocols.schema import decode, encode
+from murmura.protocols.wire.formats import plain
 from testkit.protocols.pipeline.copies import LEADER, ME, OTHER, RECORD, copy_of
 from testkit.protocols.pipeline.swarm import SETTINGS, peer_ids
 

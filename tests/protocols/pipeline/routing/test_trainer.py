@@ -31,7 +31,7 @@ from murmura.protocols.pipeline.routing.trainer_events import (
 from murmura.protocols.pipeline.steps.leases import first_generation
 from murmura.protocols.pipeline.steps.tally import Attempt, Settled
 from murmura.protocols.pipeline.view import Member, Record, pack_ids
-from murmura.protocols.replies import ErrorCode
+from murmura.protocols.wire.replies import ErrorCode
 
 SETTINGS = LedgerSettings(stages=2, microbatches=4, steps=100, evaluation_microbatches=2)
 LEAD, FRONT, BACK, OTHER_BACK = (PeerID(name) for name in (b"lead", b"front", b"back-a", b"back-b"))

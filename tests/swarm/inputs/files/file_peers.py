@@ -12,7 +12,7 @@ from pathlib import Path
 import trio
 
 from murmura.protocols.ids import PeerID
-from murmura.protocols.replies import Hello
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.inputs.files.fetching import FileFetcher
 from murmura.swarm.inputs.files.giving import GivenFiles
 from murmura.swarm.inputs.files.manifests import FILES_SERVICE

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 import trio
 
-from murmura.protocols.handshake import protocol_of
 from murmura.protocols.ids import PeerID
 from murmura.protocols.pipeline.messages import LEDGER_SERVICE
-from murmura.protocols.ports import Stream
+from murmura.protocols.wire.handshake import protocol_of
+from murmura.protocols.wire.ports import Stream
 from murmura.swarm.pipeline.recovery.probing import Prober
 from testkit.swarm.calling import HELLO, Pair, echo, run, two_nodes
 

@@ -14,7 +14,7 @@ import trio.testing
 from murmura.protocols.frames import Limits
 from murmura.protocols.pipeline.events import StartReduce
 from murmura.protocols.pipeline.view import Ballot
-from murmura.protocols.replies import Hello
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.pipeline.reduction import all_reduce as reduction
 from murmura.swarm.pipeline.reduction.all_reduce import (
     ReducedGradient,

@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from murmura.protocols.pipeline.progress import PROGRESS_SERVICE, ProgressQuery
-from murmura.protocols.replies import Hello
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.pipeline.transfer.progress import (
     ProgressService,
     WorkInProgress,

@@ -7,7 +7,7 @@ import torch
 
 from murmura.node.stored.exports.destination import guard_for
 from murmura.node.stored.run_file.reading import read_run_file
-from murmura.protocols.export_guard import LesserModelError
+from murmura.protocols.models.export_guard import LesserModelError
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.results.export.identity import model_hash
 from murmura.swarm.results.export.stored_model import StoredModel

@@ -13,7 +13,6 @@ import trio
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.replies import Hello
 from murmura.protocols.run import DeadlineSpec
 from murmura.protocols.schema import encode, encode_for_peers
 from murmura.protocols.staged_inference.calls import (
@@ -24,6 +23,7 @@ from murmura.protocols.staged_inference.calls import (
     Weights,
 )
 from murmura.protocols.staged_inference.route import GenerationError
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.inputs.data.legacy.sampler import TokenStream
 from murmura.swarm.inputs.kinds.models.registry import build_stage
 from murmura.swarm.pipeline.generation import Generation

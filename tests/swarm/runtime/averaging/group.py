@@ -15,7 +15,7 @@ from torch import Tensor
 from murmura.protocols.averaging.settings import AveragingSpec
 from murmura.protocols.frames import Limits
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.replies import Hello
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.averaging.all_reduce import Averaged, Averager, RoundAbortedError
 from murmura.swarm.runtime.averaging.commitments import Committer
 from murmura.swarm.runtime.calls import Caller, Guard, Rates

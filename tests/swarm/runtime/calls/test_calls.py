@@ -11,8 +11,8 @@ import trio
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
-from murmura.protocols.ports import PeerUnreachableError, StreamClosedError
-from murmura.protocols.replies import Hello
+from murmura.protocols.wire.ports import PeerUnreachableError, StreamClosedError
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import (
     Answer,
     CallError,

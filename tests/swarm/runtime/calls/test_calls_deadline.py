@@ -4,7 +4,7 @@ import pytest
 import trio
 import trio.testing
 
-from murmura.protocols.replies import Hello
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import Answer, Caller, CallTimeoutError, Service
 from murmura.swarm.runtime.state.chunks import as_bytes_tensor
 from testkit.fakes.host import MemoryNetwork

@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import PREFIX_BYTES, FrameKind, Limits, TensorSpec, encode_frame
-from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.ports import Stream, StreamClosedError
-from murmura.protocols.replies import ErrorReply, Hello
 from murmura.protocols.schema import encode
+from murmura.protocols.wire.handshake import check_hello, protocol_of
+from murmura.protocols.wire.ports import Stream, StreamClosedError
+from murmura.protocols.wire.replies import ErrorReply, Hello
 from murmura.swarm.runtime.calls import Answer, CallError, Guard, GuardLimits, Incoming, MinimumRate
 from testkit.swarm.calling import HELLO, SERVICE, Pair, echo, run, tensor, two_nodes
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 import trio
 
-from murmura.protocols.handshake import check_hello, protocol_of
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.ports import Stream
-from murmura.protocols.replies import ErrorReply, Hello
+from murmura.protocols.wire.handshake import check_hello, protocol_of
+from murmura.protocols.wire.ports import Stream
+from murmura.protocols.wire.replies import ErrorReply, Hello
 from murmura.swarm.runtime.calls import Caller, CallError, Guard, GuardLimits, Service
 from murmura.swarm.runtime.calls.guard import Pool
 from testkit.fakes.host import MemoryHost, MemoryNetwork

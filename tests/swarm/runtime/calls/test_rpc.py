@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from murmura.protocols.errors import LocalProtocolError, RemoteProtocolError
-from murmura.protocols.formats import EMPTY, Format, flag, plain
-from murmura.protocols.untrusted import Tagged
+from murmura.protocols.wire.formats import EMPTY, Format, flag, plain
+from murmura.protocols.wire.untrusted import Tagged
 from murmura.swarm.runtime.calls import Answer, CallError, CallTimeoutError
 from murmura.swarm.runtime.calls.endpoints import TINY
 from murmura.swarm.runtime.calls.rpc import Rpc

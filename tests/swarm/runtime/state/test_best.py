@@ -2,7 +2,7 @@ import pytest
 import torch
 
 from murmura.protocols.ids import RunID
-from murmura.protocols.validation import Validation
+from murmura.protocols.learning.validation import Validation
 from murmura.swarm.runtime.state.best import BestStore
 from murmura.swarm.runtime.state.best_files import BEST, HISTORY, BestPart
 from murmura.swarm.runtime.state.checkpoint import scan

@@ -12,9 +12,9 @@ import torch
 import trio
 import trio.testing
 
-from murmura.protocols.replies import Hello
-from murmura.protocols.state_calls import STATE_SERVICE
-from murmura.protocols.validation import Validation
+from murmura.protocols.learning.validation import Validation
+from murmura.protocols.models.state_calls import STATE_SERVICE
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import Caller, Rates, Service
 from murmura.swarm.runtime.hosting import spool
 from murmura.swarm.runtime.state import checkpoint_tensors, transfer

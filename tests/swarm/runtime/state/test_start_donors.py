@@ -16,10 +16,10 @@ from torch import Tensor
 
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.replies import Hello
+from murmura.protocols.models.state_calls import STATE_SERVICE, StateCall, StateReply
 from murmura.protocols.run import RunSpec
 from murmura.protocols.schema import decode, encode
-from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply
+from murmura.protocols.wire.replies import Hello
 from murmura.swarm.runtime.calls import Answer, Caller, Guard, Incoming, Service, WireTensor
 from murmura.swarm.runtime.hosting.compute import ComputeThread
 from murmura.swarm.runtime.state import chunks, initial

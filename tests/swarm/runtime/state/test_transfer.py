@@ -11,10 +11,10 @@ import trio
 
 from murmura.protocols.frames import TensorSpec
 from murmura.protocols.ids import PeerID
-from murmura.protocols.replies import Hello
+from murmura.protocols.models.state_calls import STATE_SERVICE, StateCall, StateReply
 from murmura.protocols.schema import encode
-from murmura.protocols.state_calls import STATE_SERVICE, StateCall, StateReply
-from murmura.protocols.untrusted import decode_untrusted
+from murmura.protocols.wire.replies import Hello
+from murmura.protocols.wire.untrusted import decode_untrusted
 from murmura.swarm.runtime.calls import (
     Answer,
     Caller,

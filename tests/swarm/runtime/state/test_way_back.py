@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from murmura.protocols.validation import Validation, ValidationHistory
+from murmura.protocols.learning.validation import Validation, ValidationHistory
 from murmura.swarm.runtime.state.checkpoint import Checkpoint, CheckpointManifest, expired
 
 

@@ -12,7 +12,7 @@ import pytest
 import torch
 import trio
 
-from murmura.protocols.answers import answers_text
+from murmura.protocols.learning.answers import answers_text
 from murmura.protocols.staged_inference.route import GenerationError
 from murmura.swarm.inputs.huggingface.codec import TokenCodec
 from murmura.swarm.inputs.huggingface.network import build_whole

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from murmura.protocols.answers import Answers, Score
+from murmura.protocols.learning.answers import Answers, Score
 from murmura.swarm.training.answers.final import FinalScore, whole_run_seconds
 from murmura.swarm.training.answers.stored import stored_answers
 from testkit import virtual_time

@@ -6,7 +6,7 @@ import pytest
 from murmura.node.commands.evaluation.general import general_report
 from murmura.node.commands.evaluation.report import report_lines
 from murmura.node.commands.evaluation.scoring import Results, Selection
-from murmura.protocols.answers import GeneralScore
+from murmura.protocols.learning.answers import GeneralScore
 from murmura.swarm.inputs.inference.replies import may_reason
 from murmura.swarm.inputs.kinds.opening import open_text
 from murmura.swarm.inputs.tokenizers.loading import load_tokenizer

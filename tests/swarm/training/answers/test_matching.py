@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from murmura.protocols.answers import Answers, Score, answers_text
+from murmura.protocols.learning.answers import Answers, Score, answers_text
 from murmura.swarm.training.answers.expressions import are_equal
 from murmura.swarm.training.answers.matching import is_right, judge
 from murmura.swarm.training.answers.words import words_of

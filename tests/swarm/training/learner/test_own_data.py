@@ -10,9 +10,9 @@ import pytest
 import torch
 
 from murmura.node.commands.cli.entry import run as cli
-from murmura.protocols.amendments.amendment import Phase
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.ids import RunID
+from murmura.protocols.owner.amendments.amendment import Phase
 from murmura.protocols.run import (
     ExamplesSpec,
     TrainingSpec,

@@ -1,0 +1,1 @@
+"""Whether a run learns: losses, scores, and what sharing its work costs."""

@@ -1,0 +1,1 @@
+"""One member's part in a run: its lifecycle, presence, role and credit."""

@@ -1,0 +1,1 @@
+"""Stored models: their transfer, their records, and which of them counts."""

@@ -1,0 +1,1 @@
+"""Requests and replies between peers, and the ports that carry them."""
