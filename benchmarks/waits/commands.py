@@ -118,7 +118,7 @@ class Job:
         yield self._wait("chat", "first_word", *chat, typed=f"{self._question}\n")
 
     def _serving(self) -> Iterator[Wait]:
-        command = [*on_core(0), *MURMURA, "serve", self._adapters, "--listen", "127.0.0.1:0"]
+        command = [*on_core(0), *MURMURA, "serve", str(self._adapters), "--listen", "127.0.0.1:0"]
         began_s = time.monotonic()
         with subprocess.Popen(
             command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
