@@ -77,8 +77,8 @@ test-journeys: setup ## The contract of all modes, the main journeys, and the sl
 	$(PYTEST) -m "(journey or guard) and not ($(QUICK)) and not soak" \
 	  tests/contract tests/journeys $(MARKED)
 
-test-slice: setup ## A hundredth of the tests that only test-all has. The commit's content selects it.
-	$(PYTEST) --slice $(CONTENT) -m "(process or slow and not soak) and not (smoke or guard or journey)"
+test-slice: setup ## A hundredth of the tests that only test-all has. Each commit selects the next.
+	$(PYTEST) --slice $$(git rev-list --count HEAD) -m "(process or slow and not soak) and not (smoke or guard or journey)"
 
 # Compiling every installed module would take longer than the test itself.
 test-install: setup ## Install the last commit with only its declared dependencies, and train.

@@ -17,9 +17,9 @@ def pytest_addoption(parser):
     )
     parser.addoption(
         "--slice",
-        type=lambda text: int(text, 16) % SLICES,
-        metavar="HEX",
-        help=f"run one of {SLICES} disjoint slices, which this number or hash selects",
+        type=lambda text: int(text) % SLICES,
+        metavar="NUMBER",
+        help=f"run one of {SLICES} disjoint slices, which this number selects",
     )
 
 

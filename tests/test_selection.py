@@ -49,6 +49,6 @@ def test_a_resumed_suite_repeats_only_what_has_not_passed(tmp_path, workers):
     assert run(tmp_path, *flags) == (0, set())
 
 
-def test_a_hash_selects_one_slice(tmp_path):
+def test_a_number_selects_one_slice(tmp_path):
     number = 12345 * SLICES + slice_of("test_suite.py::test[good]")
-    assert run(tmp_path, f"--slice={number:x}") == (0, {"good"})
+    assert run(tmp_path, f"--slice={number}") == (0, {"good"})

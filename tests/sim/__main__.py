@@ -1,6 +1,6 @@
 """Run many seeds of a mode, or replay one: `python -m tests.sim --seeds 1000 --json`, `python -m tests.sim --replay 12`.
 
-Regressions run first. A failing seed is put among them, and the command that replays it is printed. A branch of a core
+Regressions run first. A failing seed is printed with the command that replays it, and `--store` adds it to them. A branch of a core
 that no seed takes fails the run, too, when there are enough seeds to say so.
 """
 
@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 
 from tests.sim.engine.branches import Branches, find_branches
-from tests.sim.engine.runner import Outcome, regressions, replay, run_all, tell
+from tests.sim.engine.runner import Outcome, regressions, remember, replay, run_all, tell
 from tests.sim.engine.subject import DEFAULT, MODES, Subject, measured_of, subject_of
 
 SEEDS_FOR_BRANCHES = 1000
@@ -28,6 +28,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--seeds", type=int, default=200, help="how many, from --first on")
     parser.add_argument("--first", type=int, default=0)
     parser.add_argument("--replay", type=int, help="one seed, with every message on stderr")
+    parser.add_argument("--store", action="store_true", help="add failing seeds to the regressions")
     parser.add_argument("--json", action="store_true", help="one JSON object on stdout")
     options = parser.parse_args(arguments)
     if options.replay is not None:
@@ -40,6 +41,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     outcomes, taken = [], Counter[str]()
     for outcome, marks in run_all(options.mode, seeds):
         outcomes.append(outcome)
+        if options.store and outcome.failure is not None:
+            remember(subject, outcome)
         taken.update(branches.taken(marks))
     result = summary(subject, outcomes)
     complaints = check_branches(branches, measured.excused, taken, result)

@@ -6,7 +6,9 @@ import hashlib
 import importlib
 import multiprocessing
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from types import ModuleType
+from unittest import mock
 
 import pytest
 
@@ -185,3 +187,17 @@ def test_marks_change_nothing() -> None:
     seed = 11
     with multiprocessing.get_context("spawn").Pool(1, begin_recording, ("pipeline",)) as pool:
         assert pool.apply(marked_digest, (seed,)) == digest_of_trace(seed)
+
+
+@pytest.mark.parametrize("flags", [[], ["--store"]])
+def test_a_failing_seed_is_stored_only_on_request(
+    monkeypatch: pytest.MonkeyPatch, flags: list[str]
+) -> None:
+    failed = replace(outcome(7), promise="safety", failure="broken")
+    stored: list[Outcome] = []
+    monkeypatch.setattr(command, "run_all", lambda *_: [(failed, b"")])
+    monkeypatch.setattr(command, "find_branches", lambda _: mock.Mock(taken=lambda _: ()))
+    monkeypatch.setattr(command, "check_branches", lambda *_: [])
+    monkeypatch.setattr(command, "remember", lambda _, outcome: stored.append(outcome))
+    assert command.main(["--seeds", "1", *flags]) == 1
+    assert stored == [failed] * len(flags)

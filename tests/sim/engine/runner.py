@@ -90,7 +90,6 @@ def run_all(mode: str, seeds: Sequence[int]) -> Iterator[tuple[Outcome, bytes]]:
         for done, (outcome, marks) in enumerate(runs, 1):
             if outcome.failure is not None:
                 _report(mode, outcome)
-                remember(subject_of(mode), outcome)
             if time.monotonic() - told_s > _TELL_S:
                 told_s = time.monotonic()
                 tell(f"{done} of {len(seeds)} seeds")

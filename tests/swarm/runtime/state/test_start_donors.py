@@ -35,8 +35,8 @@ from testkit.swarm.pipeline.stage.starts import new_run, old_run, specs_of, trai
 
 pytestmark = pytest.mark.trio
 
-LIMIT_S = 0.4
-"""For one call in these tests: a donor that says nothing costs so much."""
+LIMIT_S = 5.0
+"""For one call. The clock counts CPU time, of which a donor that answers must never run out."""
 
 
 @pytest.fixture(autouse=True)
