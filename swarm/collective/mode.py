@@ -51,8 +51,7 @@ from murmura.swarm.whole_model.own_note import OwnNote, own_note
 
 log = logging.getLogger(__name__)
 
-_LARGE_BYTES: Final = 256 << 20
-"""Of trained parameters."""
+_LARGE_PARAMETERS: Final = 64_000_000
 _MISSED_MAX: Final = 3
 """More consecutive missed rounds than this make the node unhealthy."""
 _DISTRUSTED: Final = "the other members reject this node's updates: check it with `murmura doctor`"
@@ -238,7 +237,9 @@ class CollectiveMode(WholeModelMode[Replica, CollectivePeer]):
 
         Without a recipe or shared data, that checkpoint also has the position in the data.
         """
-        is_large = self._model is not None and self._model.learner.flat.nbytes >= _LARGE_BYTES
+        is_large = (
+            self._model is not None and self._model.learner.layout.elements >= _LARGE_PARAMETERS
+        )
         return is_large and bool(self._spec.recipe) and not self._run.has_own_data
 
     def _stopped(self) -> None:

@@ -32,7 +32,8 @@ def transformers_loss(machine, text):
     rows = stored["tokens"].long().tensor_split(stored["ends"][:-1])
     rows = rows[: run["training"]["evaluation_samples"]]
     model = AutoModelForCausalLM.from_pretrained(machine.home / "model")
-    assert AutoTokenizer.from_pretrained(machine.home / "model").decode(rows[0]) in text
+    tokenizer = AutoTokenizer.from_pretrained(machine.home / "model")
+    assert tokenizer.decode(rows[0]) in text.replace("</s>", tokenizer.eos_token)
     with torch.no_grad():
         sums = [model(row[None], labels=row[None]).loss.item() * (len(row) - 1) for row in rows]
     return sum(sums) / sum(len(row) - 1 for row in rows)

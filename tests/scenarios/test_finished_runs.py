@@ -409,5 +409,5 @@ def test_a_large_run_keeps_no_optimizer_state_and_can_be_extended(monkeypatch):
         (run,) = stored_runs(owner.state_dir)
         return run.spec
 
-    monkeypatch.setattr("murmura.swarm.collective.mode._LARGE_BYTES", 0)
+    monkeypatch.setattr("murmura.swarm.collective.mode._LARGE_PARAMETERS", 0)
     play(scenario)
