@@ -6,8 +6,7 @@ from urllib.request import ProxyHandler, Request, build_opener
 import pytest
 
 from testkit.journeys.pages import commands
-from testkit.journeys.steps import MODEL, finish, stop
-from testkit.swarm.data.shards.corpora import write_tokenizer
+from testkit.journeys.steps import finish, stop
 from tests.journeys.corpus import transformers_loss, write_corpus
 
 pytestmark = pytest.mark.process
@@ -18,7 +17,6 @@ def test_two_machines_train_a_mixture_that_neither_holds(machines):
     train, join, experts = commands(page, "A large mixture")
     founder, joiner = machines
     text = write_corpus(founder.home / "corpus")
-    write_tokenizer(founder.home / MODEL)
 
     small = train.replace("150M --moe 16", "100k --moe 4 --passes 0.2 --batch 8")
     first = founder.start(small.replace("--members 3", "--members 2 --stay"))

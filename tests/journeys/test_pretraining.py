@@ -3,8 +3,7 @@
 import pytest
 
 from testkit.journeys.pages import commands
-from testkit.journeys.steps import MODEL, finish, stop
-from testkit.swarm.data.shards.corpora import write_tokenizer
+from testkit.journeys.steps import finish, stop
 from tests.journeys.corpus import transformers_loss, write_corpus
 
 pytestmark = pytest.mark.process
@@ -22,7 +21,6 @@ def test_two_machines_pretrain_on_more_than_they_cache(machines, flags):
     *_, join = commands("README.md", "Quick start")
     founder, joiner = machines
     text = write_corpus(founder.home / "corpus")
-    write_tokenizer(founder.home / MODEL)
     assert len(text) > 2 * CACHE_BYTES
     for machine in machines:
         machine.environment["MURMURA_SHARD_CACHE_MB"] = str(CACHE_BYTES // 10**6)
