@@ -1,7 +1,8 @@
 """With `moe.spares`, a new node stays out of a run that it would not shorten, until the run needs it.
 
 A member reports its pace, and the new node forecasts the steps with its own link. A false report
-only makes that node wait, or join as it would without spares.
+only makes that node wait, or join as it would without spares. While the first members gather, a much
+slower node lets faster ones go first.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, Final
 
 import trio
@@ -27,6 +28,8 @@ from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming
 from murmura.swarm.runtime.calls.endpoints import Endpoint
 from murmura.swarm.runtime.calls.link_test import link_test_wire, time_link
 from murmura.swarm.runtime.calls.rpc import Rpc
+from murmura.swarm.runtime.hosting import arithmetic
+from murmura.swarm.runtime.hosting.compute import ComputeThread
 
 log = logging.getLogger(__name__)
 
@@ -35,7 +38,8 @@ _WAIT_S: Final = 1.0
 _ASK_S: Final = 10.0
 _RETEST_S: Final = 600.0
 _FOUNDER_S: Final = 30.0
-"""A founder that starts alone may still be loading for this long."""
+"""A founder that starts alone may still be loading for this long, as may a faster joiner."""
+_SLOW_SHARE: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,6 +52,8 @@ class Pace:
     step: Natural = 0
     samples_per_second: Annotated[float, Range(0.0, 1e9)] = 0.0
     """This member's; 0 until it is measured."""
+    flops: Annotated[float, Range(0.0, 1e21)] = 0.0
+    """This member's rating, if it may have to be compared with a joiner's."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +78,7 @@ class Sparing:
         self._own = own
         self._upload_bytes_s = 0.0
         self._tested_s = -math.inf
+        self._flops = 0.0
         self.reported: Pace | None = None
         """The members' pace, while this node is a spare."""
         self.step: int | None = None
@@ -84,7 +91,12 @@ class Sparing:
 
     @PACE.handler
     async def _answer(self, incoming: Incoming, request: Pace) -> Pace:
-        return self._own()
+        return replace(self._own(), flops=self._flops)
+
+    async def rate(self, compute: ComputeThread) -> None:
+        """Measure this node, if the run has yet to gather several. Raises DeviceError."""
+        if self._spec.spares and self._spec.nodes_to_start > 1 and not self._context.has_begun():
+            self._flops = await compute.run_own(arithmetic.matmul_flops, compute.device)
 
     async def has_state(self) -> bool:
         """Return whether the disk has more than the result from before an extension, which sets `step`."""
@@ -114,10 +126,10 @@ class Sparing:
         if not members and self.reported:
             return _ASK_S
         if len(members) < self._spec.nodes_to_start:
-            awaits_founder = (
-                self._spec.nodes_to_start == 1 and trio.current_time() < founder_until_s
-            )
-            return _WAIT_S if awaits_founder else 0.0
+            if trio.current_time() >= founder_until_s:
+                return 0.0
+            defers = self._spec.nodes_to_start == 1 or await self._is_slow(caller, members)
+            return _WAIT_S if defers else 0.0
         member = context.rng.choice(members)
         try:
             pace = await PACE.ask(caller, member, Pace())
@@ -140,6 +152,10 @@ class Sparing:
         self.reported = pace
         self.step = min(pace.step, context.run.training.steps - 1)
         return _ASK_S
+
+    async def _is_slow(self, caller: Caller, members: list[PeerID]) -> bool:
+        paces = await PACE.ask_all(caller, members, Pace())
+        return any(0 < self._flops < _SLOW_SHARE * pace.flops for pace in paces.values())
 
     async def _test_link(self, caller: Caller, member: PeerID) -> None:
         if trio.current_time() >= self._tested_s + _RETEST_S:

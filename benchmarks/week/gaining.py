@@ -75,6 +75,8 @@ async def _saved_s(kind: Kind, newcomers: tuple[Newcomer, ...], world: World) ->
     kind = replace(kind, layer_s=_SLOWER * kind.layer_s, speeds=(1.0,), has_far_members=False)
     if "collective.expected_peers" in kind.keys:
         kind = kind.with_keys({"collective.expected_peers": None})
+    # An owner who turns spares off has asked for a replica on every machine.
+    kind = replace(kind, keys={k: v for k, v in kind.keys.items() if k != "pipeline.spares"})
     run = Run(world, kind)
     owner = world.node("owner")
     export = owner.files / "result"

@@ -14,15 +14,14 @@ from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.pipeline.stage.model import HostedStage, open_stage
 from murmura.swarm.pipeline.transfer.shapes import input_spec, target_spec
+from murmura.swarm.runtime.hosting import arithmetic
 from murmura.swarm.runtime.hosting.compute import ComputeThread
-from murmura.swarm.runtime.hosting.device import find_device, precision
 from murmura.swarm.runtime.measuring import Measured, rate
 
 _STEPS: Final = 2
 """The first step allocates the optimizer's state."""
 _SPARE_BYTES: Final = 1 << 40
 """One microbatch's activations fit on any machine that can hold the stage."""
-_RATING_S: Final = 0.5
 
 
 def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") -> Iterator[Measured]:
@@ -51,16 +50,7 @@ async def rating(run: RunSpec, stage: int | None, compute: ComputeThread) -> flo
     table = run.settings(PipelineSpec)
     if not (table.hosts_wanted or (stage is None and table.speeds)):
         return 0.0
-    return await compute.run_own(_matmul_flops, compute.device)
-
-
-def _matmul_flops(wanted: str) -> float:
-    device = torch.device(find_device(wanted))
-    size = 1024 if device.type == "cpu" else 4096
-    matrix = torch.ones(size, size, device=device)
-    with precision(device):
-        # Reading an element waits for the device.
-        return 2 * size**3 * rate(lambda: (matrix @ matrix)[0, 0].item(), _RATING_S)
+    return await compute.run_own(arithmetic.matmul_flops, compute.device)
 
 
 def _step_s(hosted: HostedStage) -> float:
