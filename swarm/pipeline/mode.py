@@ -6,7 +6,7 @@ import dataclasses
 import functools
 import logging
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -167,6 +167,7 @@ class PipelineMode:
             lambda: "" if self._complete and not self._awaits_audit else None,
             context.checkpoints.store,
         )
+        self.before_score: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
         self._times = StepTimes(context.run)
         self._journal = Recorder(Journal(context.folder / JOURNAL))
         self._begun = False
@@ -431,8 +432,7 @@ class PipelineMode:
             role=self._role,
             step=self._last.step if self._last is not None else None,
             steps=self._spec.steps,
-            finished=self._has_final_model
-            and not (self._copies is not None and self._copies.is_finishing)
+            finished=self._is_secured
             and not (self._final.pending or self._score.pending or self._awaits_audit or diverged),
             loss=self._last_step.loss if self._last_step is not None else None,
             held_out_loss=self._held_out if self._final.loss is None else self._final.loss,
@@ -603,6 +603,11 @@ class PipelineMode:
     def _has_final_model(self) -> bool:
         """A host may vanish after the last step, before any member has a copy of its stage."""
         return self._complete and (self._copies is None or self._copies.wait_s is None)
+
+    @property
+    def _is_secured(self) -> bool:
+        """Whether the final model exists, and no copy of it is still on its way."""
+        return self._has_final_model and not (self._copies and self._copies.is_finishing)
 
     @property
     def _start_problem(self) -> str:
@@ -824,6 +829,8 @@ class PipelineMode:
             return None
         while self._final.pending or self._awaits_audit:  # noqa: ASYNC110 - polls
             await trio.sleep(_POLL_S)
+        if self._is_secured and not self._is_disputed:
+            await self.before_score()
         checkpoints = self._context.checkpoints
         rival = rival_of(self._run, checkpoints.best.history) if checkpoints.enabled else None
         return await score_answers(self._run, text, client, self._times.whole_run_s, rival)

@@ -99,8 +99,10 @@ def test_an_overfitted_skill_is_saved_at_its_best_step(monkeypatch, mode, held_o
     play(scenario)
 
 
-@pytest.mark.parametrize("is_interrupted", [False, True])
-def test_the_model_is_saved_before_its_score(monkeypatch, is_interrupted):
+@pytest.mark.parametrize(
+    ("mode", "is_interrupted"), [("collective", False), ("collective", True), ("pipeline", False)]
+)
+def test_the_model_is_saved_before_its_score(monkeypatch, mode, is_interrupted):
     may_score = trio.Event()
     save = Job._save
 
@@ -113,19 +115,23 @@ def test_the_model_is_saved_before_its_score(monkeypatch, is_interrupted):
 
     async def scenario(world):
         kind = Kind(
-            mode="collective",
-            options="--model base --lora 2 --no-rehearse --batch 2 --epochs 4",
+            mode=mode,
+            options="--model base --lora 2 --no-rehearse --batch 2 --epochs 4"
+            + " --stages 2" * (mode == "pipeline"),
             keys={},
             base={"num_hidden_layers": 2},
         )
         owner = world.node("a")
         owner.verb, path = "train", owner.files / "tuned"
         weights, card = path / "adapter_model.safetensors", path / "README.md"
-        await Run(world, kind).train(owner, f"--export {path} --exit-when-done")
+        await (run := Run(world, kind)).train(owner, f"--export {path} --exit-when-done")
+        if mode == "pipeline":
+            await run.join(world.node("b"), owner)
         await world.until(lambda: owner.daemon and "Its score follows" in owner.daemon.stdout)
         assert exported_step(path, owner.run) == owner.run.training.steps
         assert "## Answers" not in card.read_text()
-        assert owner.mode.detail()["sample"]["step"] < owner.run.training.steps
+        if mode == "collective":
+            assert owner.mode.detail()["sample"]["step"] < owner.run.training.steps
         saved, written = weights.read_bytes(), weights.stat().st_mtime_ns
         if is_interrupted:
             await owner.stop()
