@@ -18,7 +18,7 @@ from murmura.node.stored.forecast.gpu_passes import (
     stage_slowdown,
 )
 from murmura.node.stored.forecast.memory import Memory, forecasts
-from murmura.node.stored.forecast.streaming import with_streaming
+from murmura.node.stored.forecast.streaming import slowed_by_streaming
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
 from murmura.swarm.runtime.hosting.speedups import suits_cpu_bfloat16
@@ -196,7 +196,7 @@ class Hardware:
         """Return a member's speed on a run. Raises ConfigError if the model's cost is unknown."""
         speed = self.compute.speed(run, self.upload_bytes_s)
         card = self.compute.card if isinstance(self.compute, FlopRate) else None
-        return with_streaming(speed, run, card, self.memory) if card else speed
+        return slowed_by_streaming(speed, run, card, self.memory) if card else speed
 
     def alone_samples_per_second(self, run: RunSpec) -> float:
         """Return one machine's throughput with the whole model."""

@@ -24,7 +24,7 @@ def must_stream(run: RunSpec, memory: Sequence[Memory]) -> bool:
     return any(streams(run, part, each) for part, each in _placed(run, memory))
 
 
-def with_streaming(
+def slowed_by_streaming(
     speed: MemberSpeed, run: RunSpec, card: Card, memory: Sequence[Memory]
 ) -> MemberSpeed:
     """Slow down a speed that assumes resident layers."""
