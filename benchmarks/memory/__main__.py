@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from benchmarks.bounds import figure_names, judge, print_report
+from benchmarks.bounds import Record, figure_names, judge, print_report
 from benchmarks.memory import math_kernel
 from benchmarks.memory.baseline import measure_peft
 from benchmarks.memory.daemons import CONTEXT, Case, measure
@@ -34,6 +34,7 @@ AT_MOST: Final = {
     "prompt_memory_growth": 5.0,
     "long_context_forecast_error": 0.2,
 }
+RECORDS: Final = {"speed_to_peft": Record(0.7, noise=0.14)}
 _DEFAULT_PARTS: Final = ("full", "lora", "qlora", "peft")
 _SERVING_PARTS: Final = ("prompt", "long_context", "serve")
 _PARTS: Final = (*_DEFAULT_PARTS, *_SERVING_PARTS, "qlora_8b", "replicas", "pipeline")
@@ -62,7 +63,7 @@ def main() -> int:
             rows[part] = _measure(part, Path(folder), options.threads)
         print(f"{part}: {rows[part]}", file=sys.stderr)
     figures = summarize(rows)
-    verdict = judge(figures, AT_LEAST, AT_MOST)
+    verdict = judge(figures, AT_LEAST, AT_MOST, RECORDS)
     figures["above_bound"] = figure_names(verdict.missed_goals)
     return print_report(figures | rows, verdict, indent=None if options.json else 2)
 

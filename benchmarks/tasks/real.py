@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 import torch.nn.functional as F
 from torch import Tensor
 
+from benchmarks.bounds import Record
 from benchmarks.finetune.data import Example
 from benchmarks.finetune.scoring import answer_loss
 from benchmarks.job.ours import TIMEOUT_S, on_core
@@ -34,6 +35,7 @@ AT_LEAST: Final = {
     "label_accuracy_ratio": 0.98,
     "instruction_gain_ratio": 0.97,
 }
+RECORDS: Final = {"default_speed_to_trl": Record(1.44, noise=0.14)}
 _ROWS: Final = "rows.jsonl"
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import click
 
-from benchmarks.bounds import judge, report_and_exit
+from benchmarks.bounds import Record, judge, report_and_exit
 from benchmarks.job.tuning import MODEL
 from benchmarks.real_models.models import model_folder
 from benchmarks.tasks.rows import write_rows
@@ -22,6 +22,7 @@ from benchmarks.waits.commands import Job
 
 AT_LEAST: Final = {"example_speedup": 2.0}
 AT_MOST: Final = {"worst_wait_ratio": 1.5, "example_disk_gb": 2.5}
+RECORDS: Final = {"worst_wait_ratio": Record(2.8, noise=0.55)}
 _PARTS: Final = ("small", "large", "example")
 _LARGE_MODEL: Final = "HuggingFaceTB/SmolLM2-360M-Instruct"
 _FAQ: Final = Path(__file__).parents[2] / "examples/faq.csv"
@@ -58,7 +59,7 @@ def main(*, as_json: bool, data: Path | None, only: tuple[str, ...]) -> None:
     if waits:
         worst = max(waits, key=lambda name: waits[name]["ratio"])
         found |= {"worst_wait_ratio": waits[worst]["ratio"], "worst_wait": worst, "waits": waits}
-    report_and_exit(found, judge(found, AT_LEAST, AT_MOST), started_s)
+    report_and_exit(found, judge(found, AT_LEAST, AT_MOST, RECORDS), started_s)
 
 
 def _small(folder: Path) -> Job:
