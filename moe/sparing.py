@@ -24,11 +24,11 @@ from murmura.protocols.network.records import run_key
 from murmura.protocols.schema import Natural, Range
 from murmura.protocols.wire.formats import plain
 from murmura.swarm.mode import RunContext
+from murmura.swarm.runtime import arithmetic
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming
 from murmura.swarm.runtime.calls.endpoints import Endpoint
 from murmura.swarm.runtime.calls.link_test import link_test_wire, time_link
 from murmura.swarm.runtime.calls.rpc import Rpc
-from murmura.swarm.runtime.hosting import arithmetic
 from murmura.swarm.runtime.hosting.compute import ComputeThread
 
 log = logging.getLogger(__name__)

@@ -606,7 +606,7 @@ class PipelineMode:
 
     @property
     def _is_secured(self) -> bool:
-        """Whether the final model exists, and no copy of it is still on its way."""
+        """Whether the final model exists, and no copy of it is in flight."""
         return self._has_final_model and not (self._copies and self._copies.is_finishing)
 
     @property

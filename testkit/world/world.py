@@ -144,7 +144,7 @@ def _enter(folder: Path) -> None:
     for name, value in _SMALL_SCALE.items():
         mock.patch(name, value).start()
     mock.patch.object(cpu_speed, "core_flops", return_value=_CORE_FLOPS).start()
-    mock.patch("murmura.swarm.runtime.hosting.arithmetic.matmul_flops", _simulated_flops).start()
+    mock.patch("murmura.swarm.runtime.arithmetic.matmul_flops", _simulated_flops).start()
     # All nodes share this process's descriptors, and counting them for each status is slow.
     mock.patch.object(node_status, "descriptors_open", return_value=0).start()
 

@@ -14,7 +14,7 @@ from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.run import RunSpec
 from murmura.swarm.pipeline.stage.model import HostedStage, open_stage
 from murmura.swarm.pipeline.transfer.shapes import input_spec, target_spec
-from murmura.swarm.runtime.hosting import arithmetic
+from murmura.swarm.runtime import arithmetic
 from murmura.swarm.runtime.hosting.compute import ComputeThread
 from murmura.swarm.runtime.measuring import Measured, rate
 
