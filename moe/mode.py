@@ -7,7 +7,6 @@ import math
 import statistics
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -62,7 +61,7 @@ from murmura.swarm.mode import (
 from murmura.swarm.mode_info import ExportOptions
 from murmura.swarm.runtime.calls import Answer, Incoming, Refusal
 from murmura.swarm.runtime.calls.endpoints import Endpoint
-from murmura.swarm.runtime.hosting.errors import ClosedError, DeviceError
+from murmura.swarm.runtime.hosting.errors import ClosedError
 from murmura.swarm.runtime.hosting.schedule import learning_rate
 from murmura.swarm.runtime.presence import LOOK_UP_EVERY_S, Presence
 from murmura.swarm.runtime.resources import Resources
@@ -162,10 +161,9 @@ class MoeMode:
         founds = await self._context.founding()
         await self._wait_for_a_member()
         is_new_phase = self._run.amendment is not None and not self._run.continues
-        with suppress(DeviceError):  # opening the device reports it
-            await self._sparing.rate(resources.compute)
         if not (founds or is_new_phase) and self._peer is None:
-            await self._sparing.wait_until_needed(resources.caller)
+            await self._sparing.wait_until_needed(resources)
+        await self._sparing.rate(resources.compute)
         role = self._sparing.role
         self._context.checkpoints.retain((FINAL_PART, *checkpoint_parts(self._run)))
         await self._store_inventory(None)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Annotated, Final
 
@@ -30,6 +31,8 @@ from murmura.swarm.runtime.calls.endpoints import Endpoint
 from murmura.swarm.runtime.calls.link_test import link_test_wire, time_link
 from murmura.swarm.runtime.calls.rpc import Rpc
 from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.hosting.errors import DeviceError
+from murmura.swarm.runtime.resources import Resources
 
 log = logging.getLogger(__name__)
 
@@ -79,6 +82,7 @@ class Sparing:
         self._upload_bytes_s = 0.0
         self._tested_s = -math.inf
         self._flops = 0.0
+        self._is_outpaced = False
         self.reported: Pace | None = None
         """The members' pace, while this node is a spare."""
         self.step: int | None = None
@@ -94,9 +98,11 @@ class Sparing:
         return replace(self._own(), flops=self._flops)
 
     async def rate(self, compute: ComputeThread) -> None:
-        """Measure this node, if the run has yet to gather several. Raises DeviceError."""
-        if self._spec.spares and self._spec.nodes_to_start > 1 and not self._context.has_begun():
-            self._flops = await compute.run_own(arithmetic.matmul_flops, compute.device)
+        """Measure this node once, if the run has yet to gather several."""
+        is_gathering = self._spec.nodes_to_start > 1 and not self._context.has_begun()
+        if self._spec.spares and is_gathering and not self._flops:
+            with suppress(DeviceError):  # opening the device reports it
+                self._flops = await compute.run_own(arithmetic.matmul_flops, compute.device)
 
     async def has_state(self) -> bool:
         """Return whether the disk has more than the result from before an extension, which sets `step`."""
@@ -107,20 +113,20 @@ class Sparing:
         self.step = max((each.version for each in manifests), default=self.step)
         return False
 
-    async def wait_until_needed(self, caller: Caller) -> None:
+    async def wait_until_needed(self, resources: Resources) -> None:
         """Return at once if this node has taken part before, or is only to host experts."""
         if not (self._spec.spares and self.role.trains) or await self.has_state():
             return
         until_s = trio.current_time() + _FOUNDER_S
         try:
-            while pause_s := await self._pause_s(caller, until_s):  # noqa: ASYNC110 - polls
+            while pause_s := await self._pause_s(resources, until_s):  # noqa: ASYNC110 - polls
                 await trio.sleep(pause_s)
         finally:
             self.reported = None
 
-    async def _pause_s(self, caller: Caller, founder_until_s: float) -> float:
+    async def _pause_s(self, resources: Resources, founder_until_s: float) -> float:
         """Return when to ask again; 0 if this node is to join."""
-        context = self._context
+        context, caller = self._context, resources.caller
         records = await context.directory.look_up(run_key(context.run.run_id, MODE))
         members = sorted({record.peer for record in records} - {context.me})
         if not members and self.reported:
@@ -128,7 +134,7 @@ class Sparing:
         if len(members) < self._spec.nodes_to_start:
             if trio.current_time() >= founder_until_s:
                 return 0.0
-            defers = self._spec.nodes_to_start == 1 or await self._is_slow(caller, members)
+            defers = self._spec.nodes_to_start == 1 or await self._is_slow(resources, members)
             return _WAIT_S if defers else 0.0
         member = context.rng.choice(members)
         try:
@@ -153,9 +159,13 @@ class Sparing:
         self.step = min(pace.step, context.run.training.steps - 1)
         return _ASK_S
 
-    async def _is_slow(self, caller: Caller, members: list[PeerID]) -> bool:
-        paces = await PACE.ask_all(caller, members, Pace())
-        return any(0 < self._flops < _SLOW_SHARE * pace.flops for pace in paces.values())
+    async def _is_slow(self, resources: Resources, members: list[PeerID]) -> bool:
+        if members and not self._is_outpaced:
+            await self.rate(resources.compute)
+            paces = await PACE.ask_all(resources.caller, members, Pace())
+            fastest = max((pace.flops for pace in paces.values()), default=0.0)
+            self._is_outpaced = 0 < self._flops < _SLOW_SHARE * fastest
+        return self._is_outpaced
 
     async def _test_link(self, caller: Caller, member: PeerID) -> None:
         if trio.current_time() >= self._tested_s + _RETEST_S:

@@ -223,6 +223,8 @@ class RunContext:
     """The other members were invited by, or told to join, this node. A restart does not change it."""
     owner_node: Callable[[], PeerID | None] = lambda: None
     """Returns the member that has proved that it has the run's owner key."""
+    before_score: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+    """Lets the node export the final model, which the mode is about to score."""
     take_model: Callable[[], Learner | None] = lambda: None
     """Returns, only once, the model of the previous phase: see `KeepsModel`."""
 
@@ -406,14 +408,6 @@ class Replicating(Protocol):
     def is_replicating(self) -> bool:
         """Tell whether this node or a connected member lacks a result that the other has."""
         ...
-
-
-@runtime_checkable
-class ExportsBeforeScore(Protocol):
-    """Additional interface of modes whose export would have to wait for their final score."""
-
-    before_score: Callable[[], Awaitable[None]]
-    """The node sets it. It is called when the mode has its final model."""
 
 
 @runtime_checkable

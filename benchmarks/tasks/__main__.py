@@ -85,9 +85,8 @@ def main(
             model = markers.MODEL if name == "markers" else MODEL
             found |= parts[name](folder, model_folder(model), seed)
     found = real.lowest_speed(found) | found | {"bits": 16 if cpu_has_bfloat16() else 32}
-    if is_real:
-        report_and_exit(found, judge(found, real.AT_LEAST, real.AT_MOST, real.RECORDS), started_s)
-    report_and_exit(found, judge(found, AT_LEAST, AT_MOST), started_s)
+    bounds = (real.AT_LEAST, real.AT_MOST, real.RECORDS) if is_real else (AT_LEAST, AT_MOST, {})
+    report_and_exit(found, judge(found, *bounds), started_s)
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ import dataclasses
 import functools
 import logging
 import random
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -167,7 +167,6 @@ class PipelineMode:
             lambda: "" if self._complete and not self._awaits_audit else None,
             context.checkpoints.store,
         )
-        self.before_score: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
         self._times = StepTimes(context.run)
         self._journal = Recorder(Journal(context.folder / JOURNAL))
         self._begun = False
@@ -830,7 +829,7 @@ class PipelineMode:
         while self._final.pending or self._awaits_audit:  # noqa: ASYNC110 - polls
             await trio.sleep(_POLL_S)
         if self._is_secured and not self._is_disputed:
-            await self.before_score()
+            await self._context.before_score()
         checkpoints = self._context.checkpoints
         rival = rival_of(self._run, checkpoints.best.history) if checkpoints.enabled else None
         return await score_answers(self._run, text, client, self._times.whole_run_s, rival)

@@ -7,7 +7,7 @@ their results are in its `LocalTraining`.
 from __future__ import annotations
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, ClassVar, Final, Generic, Protocol, TypeVar
@@ -110,7 +110,6 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         self._loaded_step = 0
         self._initial: InitialState | None = None
         """The checkpoint of a run with `[start]`."""
-        self.before_score: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
 
     # --- what a mode adds ---
 
@@ -364,7 +363,7 @@ class WholeModelMode(Generic[ModelT, PeerT]):
         return self._result(self._model)[0]
 
     async def _score_answers(self) -> Answers | None:
-        await self.before_score()
+        await self._context.before_score()
         peer = self._peer
         model = self._model
         if peer is None or model is None:

@@ -225,7 +225,9 @@ class Job:
             if self.export is not None:
                 training = await training_of(participation)
                 training.expect_result(self.export)
-                training.before_score = partial(self._save, participation, completion, has_queue)
+                participation.before_score = partial(
+                    self._save, participation, completion, has_queue
+                )
             await completion.wait(partial(self._collect, participation))
             is_complete = not has_queue()
             nursery.cancel_scope.cancel()

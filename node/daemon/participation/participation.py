@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
+
+import trio
 
 from murmura.node.daemon.files.transfers import Transfers
 from murmura.node.daemon.joining.joining import Joining
@@ -83,6 +85,8 @@ class Participation:
     """Training was finished when the node drained. A mode that has ended no longer tells."""
     is_to_save: bool = False
     """A job writes the final model, so the operator need not."""
+    before_score: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
+    """Such a job sets it, to write the model before the mode scores it."""
     saved: Saved | None = None
     reported_data: str = ""
     """What a member calls the run's data."""

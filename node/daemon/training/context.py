@@ -54,6 +54,7 @@ def context_of(participation: Participation, run: RunSpec | None = None) -> RunC
         may_reuse=participation.transfers.may_reuse,
         siblings=read_siblings(participation.membership.folder),
         is_founder=_is_founder(participation),
+        before_score=lambda: participation.before_score(),
     )
 
 

@@ -9,7 +9,7 @@ import dataclasses
 import gc
 import logging
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -68,7 +68,6 @@ from murmura.swarm.inputs.model_files.offline import import_libraries
 from murmura.swarm.mode import (
     Audited,
     ExportRefusedError,
-    ExportsBeforeScore,
     Forceable,
     KeepsModel,
     Mode,
@@ -140,14 +139,11 @@ class TrainingService:
         self._weight_cache = participation.membership.folder / QUANTIZED
         self._discarded = ""
         self._has_predecessor = False
-        self.before_score: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint
         self._take_phase(mode, files or files_of(participation, mode.name))
 
     def _take_phase(self, mode: Mode, files: RunFiles) -> None:
         participation = self._participation
         self._mode = mode
-        if isinstance(mode, ExportsBeforeScore):
-            mode.before_score = lambda: self.before_score()
         self._files = files
         self._forecasts = forecasts(participation.run)
         self._has_drained = False
