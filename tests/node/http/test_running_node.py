@@ -1,6 +1,7 @@
 """What the control page says about a real node is true. The tests share that node."""
 
 import itertools
+import random
 import re
 import shutil
 import subprocess
@@ -46,7 +47,9 @@ def folder(tmp_path_factory):
 
 @pytest.fixture(scope="module")
 def owner(folder):
-    (text := folder / "text.txt").write_text("".join(f"Shelf {n} is full.\n" for n in range(900)))
+    """Its rows are too many to memorize, so the run never overfits, however far it gets."""
+    shelves = random.Random(0).sample(range(10**9), 50_000)
+    (text := folder / "text.txt").write_text("".join(f"Shelf {n} is full.\n" for n in shelves))
     data = command(folder / "o", "config", "data", text, "--kind", "examples").stdout
     (run := folder / "run.toml").write_text(RUN.format(data=data))
     with daemons() as started:
