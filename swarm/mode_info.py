@@ -13,6 +13,7 @@ from murmura.protocols.models.export_guard import ExportGuard
 from murmura.protocols.owner.amendments.amendment import Access
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import ModelSettings
+from murmura.swarm.inputs.models.cut import Cut
 from murmura.swarm.runtime.planning.estimates import Estimator, MemberSpeed
 from murmura.swarm.runtime.planning.estimates import MethodChoice as MethodChoice
 from murmura.swarm.runtime.planning.estimates import Scaling as Scaling
@@ -78,6 +79,9 @@ class Forecast:
     """The layers that a node may stream, and what each of them then frees."""
     streaming_host_bytes: int = 0
     """Replaces `host_bytes` if the layers are mapped files. It excludes those that are streamed."""
+    cut: Cut | None = None
+    microbatch_samples: int = 0
+    """A stage's layers, and the microbatch that the run prescribes for it."""
 
     def resident(self) -> Forecast:
         """Return the forecast for a node that does not stream."""

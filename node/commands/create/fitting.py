@@ -16,7 +16,13 @@ from murmura.node.commands.create.findings import Dataset, Findings
 from murmura.node.commands.create.pretraining import lean_obstacle
 from murmura.node.commands.create.streamed import model_seconds, streaming_batch
 from murmura.node.errors import ConfigError
-from murmura.node.stored.forecast.memory import Memory, describe_need, forecasts, least_need
+from murmura.node.stored.forecast.memory import (
+    Memory,
+    assigned,
+    describe_need,
+    forecasts,
+    least_need,
+)
 from murmura.node.stored.forecast.streaming import must_stream
 from murmura.protocols.learning.notes import Say, Topic
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
@@ -53,19 +59,22 @@ class NeedsStagesError(ConfigError):
 def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> Draft:
     """Return the draft with the best setup that fits in memory. Raises ConfigError, DataError."""
 
-    def draft_of(setup: Setup, batch: int = 0) -> Draft:
+    @functools.cache
+    def draft_of(setup: Setup, batch: int) -> Draft:
         tried = replace(setup.applied_to(choices), batch=choices.batch or batch)
         spec = covering(model.spec_for(tried, found.data.context), found.data)
         return draft_run(tried, replace(found, model=spec), setup.layers)
 
+    def run_of(setup: Setup, batch: int = 0) -> RunSpec:
+        return draft_of(setup, batch).run()
+
     def best_draft(setup: Setup) -> Draft:
-        batch = streaming_batch(
-            lambda size: draft_of(setup, size).run(), setup.applied_to(choices), found
-        )
+        batch = streaming_batch(functools.partial(run_of, setup), setup.applied_to(choices), found)
         return draft_of(setup, batch)
 
+    @functools.cache
     def seconds_of(setup: Setup) -> float:
-        baseline = draft_of(replace(setup, stages=0, layers=())).run()
+        baseline = run_of(replace(setup, stages=0, layers=()))
         return model_seconds(best_draft(setup).run(), baseline, choices, found)
 
     obstacle = lean_obstacle(choices, found)
@@ -73,7 +82,7 @@ def fitted_draft(choices: Choices, found: Findings, model: Model, say: Say) -> D
         raise ConfigError(f"`murmura new PATH --expert-bits 16` is impossible: {obstacle}")
     machines = choices.hardware(found.machine).memory
     fitter = Fitter(
-        run_of=lambda setup: draft_of(setup).run(),
+        run_of=run_of,
         machines=machines,
         pretrained=found.has_weights and not choices.has_remote_experts,
         may_split=not (choices.has_remote_experts or choices.expert_bits == 16)
@@ -187,6 +196,21 @@ class Setup:
         return " ".join(["--all-weights", *words] if self.all_weights else words)
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Holding:
+    """A way for a machine to hold its part."""
+
+    part: Callable[[Forecast], Forecast]
+    scarce_bytes: Callable[[Memory], int]
+    """Selects the kind of memory that limits a stage's layers."""
+
+
+_RESIDENT: Final = _Holding(
+    part=Forecast.resident, scarce_bytes=lambda memory: memory.gpu_bytes or memory.host_bytes
+)
+_STREAMED: Final = _Holding(part=lambda part: part, scarce_bytes=lambda memory: memory.host_bytes)
+
+
 @dataclass(frozen=True, slots=True)
 class Fitter:
     """Searches for a setup.
@@ -198,7 +222,7 @@ class Fitter:
       speeds: of each stage's machine; empty if they are equal.
       skips_8_bits: on a GPU, 8-bit frozen weights are several times as slow as 4-bit ones.
       takes_lean_experts: without stages, 16-bit experts are an option.
-      may_stream: a setup also fits if its frozen layers are streamed.
+      holding: whether a setup also fits if its frozen layers are streamed.
       is_limited: the machine has more memory than the node's own setting allows.
     """
 
@@ -209,7 +233,7 @@ class Fitter:
     speeds: Sequence[float] = ()
     skips_8_bits: bool = False
     takes_lean_experts: bool = False
-    may_stream: bool = False
+    holding: _Holding = _RESIDENT
     is_limited: bool = False
 
     def choose(self, wanted: Setup, say: Say) -> Setup:
@@ -218,7 +242,7 @@ class Fitter:
         if chosen is None:
             *_, smallest = setups = list(self._cheaper(wanted))
             smallest = next((each for each in setups if each.expert_bits == 16), smallest)
-            shortfall = replace(self, may_stream=True)._shortfall(smallest)
+            shortfall = replace(self, holding=_STREAMED)._shortfall(smallest)
             raise ConfigError(shortfall, self._alternatives(wanted))
         if chosen.flags != wanted.flags:
             say(
@@ -233,7 +257,7 @@ class Fitter:
         parts = forecasts(run)
         if parts and parts[0].stage is None:  # any further parts are held beside the first
             parts = parts[:1]
-        for part, machine in zip(parts, itertools.cycle(self.machines)):
+        for part, machine in assigned(parts, self.machines):
             say(Topic.MEMORY.detail(f"Memory: {part.name} {describe_need(run, part, machine)}"))
         return chosen
 
@@ -244,7 +268,7 @@ class Fitter:
     def _best(self, wanted: Setup) -> Setup | None:
         """Streaming costs more time than fewer bits cost quality, so it comes last."""
         *_, smallest = setups = list(self._cheaper(wanted))
-        return self._first(iter(setups)) or replace(self, may_stream=True)._placed(smallest)
+        return self._first(iter(setups)) or replace(self, holding=_STREAMED)._placed(smallest)
 
     def stages_needed(
         self, wanted: Setup, members: int, seconds_of: Callable[[Setup], float]
@@ -311,7 +335,7 @@ class Fitter:
         if not setup.stages:
             return None
         machines = itertools.islice(itertools.cycle(self.machines), setup.stages)
-        sizes = [m.host_bytes if self.may_stream else m.gpu_bytes or m.host_bytes for m in machines]
+        sizes = [self.holding.scarce_bytes(machine) for machine in machines]
         if sum(
             self._cost(run, stage_cut(run, n)) for n in range(setup.stages)
         ) > _UNEVEN_GAIN_MAX * sum(sizes):
@@ -338,27 +362,23 @@ class Fitter:
         return replace(setup, layers=layers)
 
     def _cost(self, run: RunSpec, cut: Cut) -> int:
-        part = forecast_of(run, cut)
-        need = least_need(run, self._as_allowed(part), self.machines[0])
-        return need.host_bytes if self.may_stream else need.gpu_bytes or need.host_bytes
-
-    def _as_allowed(self, part: Forecast) -> Forecast:
-        return part if self.may_stream else part.resident()
+        part = self.holding.part(forecast_of(run, cut))
+        return self.holding.scarce_bytes(least_need(run, part, self.machines[0]))
 
     def _holds(self, run: RunSpec) -> bool:
-        pairs = zip(forecasts(run), itertools.cycle(self.machines))
+        pairs = assigned(forecasts(run), self.machines)
         return all(self._holds_part(run, part, machine) for part, machine in pairs)
 
     def _holds_part(self, run: RunSpec, part: Forecast, machine: Memory) -> bool:
-        return machine.holds(least_need(run, self._as_allowed(part), machine))
+        return machine.holds(least_need(run, self.holding.part(part), machine))
 
     def _shortfall(self, setup: Setup) -> str:
         run = self.run_of(setup)
-        parts = [self._as_allowed(part) for part in forecasts(run)]
+        parts = [self.holding.part(part) for part in forecasts(run)]
         return next(
             f"{'with ' + setup.flags if setup.flags else 'to train all parameters'},"
             f" {part.name} {describe_need(run, part, machine)}"
-            for part, machine in zip(parts, itertools.cycle(self.machines))
+            for part, machine in assigned(parts, self.machines)
             if not machine.holds(least_need(run, part, machine))
         )
 

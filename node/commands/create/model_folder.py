@@ -213,7 +213,7 @@ class ModelFolder:
 
 
 def _check_nf4(folder: Path, choices: Choices) -> None:
-    """Refuse what an NF4 checkpoint cannot do, from its config alone."""
+    """Refuse what an NF4 checkpoint cannot do, from its config alone, and require bitsandbytes."""
     if Format.of(folder).method != "nf4":
         return
     if choices.all_weights or choices.expert_bits == 16 or choices.has_remote_experts:

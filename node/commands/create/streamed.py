@@ -19,6 +19,7 @@ from murmura.protocols.learning.notes import Note, Topic
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import size_text
 from murmura.swarm.inputs.model_files.cache_folder import RESERVE_BYTES
+from murmura.swarm.inputs.models.residency import layer_source
 from murmura.swarm.runtime.planning.batches import STEPS_MIN
 
 _NEARLY: Final = 1.15
@@ -71,7 +72,7 @@ def streaming_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterato
     if not must_stream(run, memory):
         return
     part = "A stage" if forecasts(run)[0].stage is not None else "The model"
-    source = "host memory to the GPU" if memory[0].gpu_bytes else "the disk"
+    source = layer_source(on_gpu=bool(memory[0].gpu_bytes))
     yield Topic.MEMORY.summary(
         f"{part} is too large to stay loaded, so each pass streams frozen layers from {source}"
     )

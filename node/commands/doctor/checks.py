@@ -39,6 +39,7 @@ from murmura.node.stored.forecast.memory import check_fits, forecasts, memory_fr
 from murmura.node.stored.run.disk import checkpoint_bytes
 from murmura.node.stored.run.membership import Membership, resolve
 from murmura.node.stored.run_file.reading import check_data, check_node_options, options_of
+from murmura.protocols.network.addresses import is_loopback
 from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import size_text
 from murmura.protocols.status.node import NodeStatus
@@ -206,7 +207,7 @@ def _disk(config: NodeConfig, paths: Paths, spec: RunSpec | None) -> Finding:
 
 def _network(listen: Sequence[str]) -> Finding:
     """Ask the kernel for an outbound route, without sending a packet."""
-    if all(address.startswith(("/ip4/127.", "/ip6/::1/")) for address in listen):
+    if all(map(is_loopback, listen)):
         return Finding("network", True, "this machine only")
     problem = ""
     for family, address in ((socket.AF_INET, "192.0.2.1"), (socket.AF_INET6, "2001:db8::1")):

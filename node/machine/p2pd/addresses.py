@@ -19,7 +19,11 @@ from multiaddr.exceptions import Error as MultiaddrError
 
 from murmura.node.errors import BusyError, ConfigError, NodeError
 from murmura.protocols.ids import PeerID
-from murmura.protocols.network.addresses import host_of, is_public, with_announced_ports
+from murmura.protocols.network.addresses import (
+    is_loopback,
+    is_public,
+    with_announced_ports,
+)
 
 _UNIX_CODE: Final = 400
 
@@ -81,9 +85,9 @@ def in_order_of_reach(addresses: Iterable[str]) -> list[str]:
 
     A remote peer's loopback address would reach whatever listens on this machine.
     """
-    hosts = {address: host_of(address) for address in addresses}
-    elsewhere = [address for address, host in hosts.items() if host is None or not host.is_loopback]
-    return sorted(elsewhere or hosts, key=lambda address: not is_public(address))
+    distinct = dict.fromkeys(addresses)
+    elsewhere = [address for address in distinct if not is_loopback(address)]
+    return sorted(elsewhere or distinct, key=lambda address: not is_public(address))
 
 
 def unix_address_bytes(path: Path) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import sys
 from collections.abc import Callable, Sequence
@@ -75,6 +76,11 @@ def forecasts(spec: RunSpec) -> tuple[Forecast, ...]:
     """Return each model part's memory forecast; () if that would require building the model."""
     stored = replace(spec, model=model_kind(spec.model).as_stored())
     return info_of(spec.mode).forecast(stored)
+
+
+def assigned(parts: Sequence[Forecast], memory: Sequence[Memory]) -> list[tuple[Forecast, Memory]]:
+    """Pair each part with its machine. `memory` has a value for each part, or one for all."""
+    return list(zip(parts, itertools.cycle(memory)))
 
 
 def program_bytes(spec: RunSpec) -> int:
@@ -170,7 +176,10 @@ def describe_need(spec: RunSpec, part: Forecast, memory: Memory) -> str:
 def forecast_reports(spec: RunSpec, config: NodeConfig) -> list[dict[str, Any]]:
     """Return each part's forecast with its peak on this machine, as JSON data."""
     memory = local_memory(config, memory_free_bytes(config))
-    return [asdict(part) | {"peak": asdict(peak(spec, part, memory))} for part in forecasts(spec)]
+    reports = [asdict(p) | {"peak": asdict(peak(spec, p, memory))} for p in forecasts(spec)]
+    for report in reports:
+        del report["cut"]  # JSON has no ranges
+    return reports
 
 
 def forecast_lines(spec: RunSpec, config: NodeConfig) -> list[str]:

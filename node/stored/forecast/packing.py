@@ -6,12 +6,11 @@ But fewer of them leave stages and links idle for longer.
 
 from __future__ import annotations
 
-import itertools
 from typing import Final
 
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware
-from murmura.node.stored.forecast.memory import forecasts, least_need
+from murmura.node.stored.forecast.memory import assigned, forecasts, least_need
 from murmura.node.stored.forecast.plan import estimate
 from murmura.protocols.run import RunSpec
 
@@ -36,5 +35,5 @@ def with_best_packing(run: RunSpec, hardware: Hardware, nodes: int) -> RunSpec:
 
 
 def _fits(run: RunSpec, hardware: Hardware) -> bool:
-    pairs = zip(forecasts(run), itertools.cycle(hardware.memory))
+    pairs = assigned(forecasts(run), hardware.memory)
     return all(machine.holds(least_need(run, part, machine)) for part, machine in pairs)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -11,6 +12,7 @@ from murmura.node.stored.forecast.hardware import Hardware
 from murmura.node.stored.forecast.job import download_seconds, job_seconds
 from murmura.node.stored.forecast.memory import (
     Memory,
+    assigned,
     forecasts,
     largest_need,
     least_need,
@@ -95,7 +97,7 @@ def plan_for(
         speedup = found.scaling.speedup * (hardware.alone_samples_per_second(run) / alone)
     combined = info_of(run.mode).node_forecast
     parts = (combined(run, found.active_nodes or nodes),) if combined else forecasts(run)
-    placed = _placed(parts, hardware.memory)
+    placed = _to_check(parts, hardware.memory)
     fitting = [memory.holds(least_need(run, part, memory)) for part, memory in placed]
     whole = baseline or run
     equal_s = (whole.training.steps - whole.first_step) * whole.training.batch / alone
@@ -121,16 +123,16 @@ def plan_for(
     )
 
 
-def _placed(parts: Sequence[Forecast], memory: Sequence[Memory]) -> list[tuple[Forecast, Memory]]:
-    """Pair each part with the memory of its own machine, or else with that of every machine."""
+def _to_check(parts: Sequence[Forecast], memory: Sequence[Memory]) -> list[tuple[Forecast, Memory]]:
+    """Unless each part has a machine of its own, any machine may get any part."""
     if len(parts) == len(memory):
-        return list(zip(parts, memory, strict=True))
-    return [(part, each) for part in parts for each in memory]
+        return assigned(parts, memory)
+    return list(itertools.product(parts, memory))
 
 
 def _peak_bytes(run: RunSpec, parts: Sequence[Forecast], memory: Sequence[Memory]) -> int:
     """Return the most memory that a node uses, on the host and the GPU; 0 if that is unknown."""
-    if peaks := [peak(run, part, each) for part, each in _placed(parts, memory)]:
+    if peaks := [peak(run, part, each) for part, each in _to_check(parts, memory)]:
         return max(each.host_bytes + each.gpu_bytes for each in peaks)
     largest = max((part.memory_bytes + part.activation_bytes_max for part in parts), default=0)
     return program_bytes(run) + largest if largest else 0

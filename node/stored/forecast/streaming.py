@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import itertools
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
 from murmura.node.stored.forecast.cards import Card
-from murmura.node.stored.forecast.memory import Memory, forecasts, least_need, streams
+from murmura.node.stored.forecast.memory import Memory, assigned, forecasts, least_need, streams
 from murmura.protocols.run import RunSpec
-from murmura.swarm.inputs.models.cut import Cut
 from murmura.swarm.inputs.models.residency import Residency, Speeds
 from murmura.swarm.mode_info import Forecast
 from murmura.swarm.runtime.planning.estimates import MemberSpeed
@@ -21,7 +19,7 @@ _PRODUCT_SPEEDUP: Final = 2.2
 
 def must_stream(run: RunSpec, memory: Sequence[Memory]) -> bool:
     """Tell whether any part is streamed. `memory` has a value for each part, or one for all."""
-    return any(streams(run, part, each) for part, each in _placed(run, memory))
+    return any(streams(run, part, each) for part, each in assigned(forecasts(run), memory))
 
 
 def slowed_by_streaming(
@@ -30,29 +28,24 @@ def slowed_by_streaming(
     """Slow down a speed that assumes resident layers."""
     if not must_stream(run, memory):
         return speed
-    factors = [_slowdown(run, part, card, each) for part, each in _placed(run, memory)]
+    parts = forecasts(run)
+    factors = [_slowdown(run, part, card, each) for part, each in assigned(parts, memory)]
     rates = tuple(rate / factor for rate, factor in zip(speed.part_rates, factors, strict=True))
-    if forecasts(run)[0].stage is not None:
+    if parts[0].stage is not None:
         return replace(speed, part_rates=rates)
     sample_s, overhead_s = factors[0] * speed.sample_s, factors[0] * speed.overhead_s
     return replace(speed, sample_s=sample_s, overhead_s=overhead_s, part_rates=rates)
-
-
-def _placed(run: RunSpec, memory: Sequence[Memory]) -> list[tuple[Forecast, Memory]]:
-    return list(zip(forecasts(run), itertools.cycle(memory)))
 
 
 def _slowdown(run: RunSpec, part: Forecast, card: Card, memory: Memory) -> float:
     """Return the cost of the bus and of smaller microbatches. A card's speed includes recomputation."""
     if not (memory.gpu_bytes and streams(run, part, memory) and (model := run.model.transformer)):
         return 1.0
-    if part.stage is None:
+    if part.cut is None:
         residency = Residency.of_whole(run, model, is_mixed=card.products != "float32")
     else:
-        cut = Cut(range(part.layers), part.stage == 0, part.stage == len(forecasts(run)) - 1)
-        samples = run.training.batch // getattr(run.table, "microbatches", 1)
         residency = Residency.of_stage(
-            run, model, cut, samples, is_mixed=card.products == "bfloat16"
+            run, model, part.cut, part.microbatch_samples, is_mixed=card.products == "bfloat16"
         )
     speeds = Speeds(_PRODUCT_SPEEDUP * 1e12 * card.tflops, 1e9 * card.gb_s)
     spare_bytes = max(0, memory.host_bytes - least_need(run, part, memory).host_bytes) // 2

@@ -28,7 +28,7 @@ from murmura.node.stored.run_file.reading import known_here, read_run_file, warn
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.protocols.frames import unpack_untrusted
 from murmura.protocols.ids import PeerID, RunID
-from murmura.protocols.network.addresses import has_port_zero, is_open, is_public
+from murmura.protocols.network.addresses import has_port_zero, is_loopback, is_open, is_public
 from murmura.protocols.network.invite import (
     ADDRESSES_MAX,
     RUN_KEY_BYTES,
@@ -143,9 +143,9 @@ class Membership:
         Public addresses lead, so that the invite of a node behind NAT works through other members.
         """
         candidates = _usable(
-            (*sorted(own_addresses, key=_is_local), *self.addresses, *self.remembered)
+            (*sorted(own_addresses, key=is_loopback), *self.addresses, *self.remembered)
         )
-        abroad = [address for address in candidates if not _is_local(address)]
+        abroad = [address for address in candidates if not is_loopback(address)]
         abroad.sort(key=lambda address: (not is_open(address), not is_public(address)))
         chosen = tuple(abroad or candidates)[:ADDRESSES_MAX]
         return Invite(
@@ -155,7 +155,7 @@ class Membership:
 
 def way_to(addresses: Sequence[str]) -> str:
     """Return the address to dial and store for a member; loopback only if it has no other."""
-    return min(addresses, key=lambda address: (has_port_zero(address), _is_local(address)))
+    return min(addresses, key=lambda address: (has_port_zero(address), is_loopback(address)))
 
 
 def with_members(remembered: Sequence[str], present: Sequence[str]) -> list[str]:
@@ -334,8 +334,3 @@ def _is_address(address: str) -> bool:
     except InviteError:
         return False
     return True
-
-
-def _is_local(address: str) -> bool:
-    """Return whether this is a loopback address."""
-    return address.startswith(("/ip4/127.", "/ip6/::1/"))

@@ -28,7 +28,7 @@ from murmura.swarm.inputs.huggingface.weights import bits_of
 from murmura.swarm.inputs.model_files.cache_folder import mapping
 from murmura.swarm.inputs.model_files.folder import weight_files
 from murmura.swarm.inputs.models.footprint import FROZEN_BITS, NF4_BITS
-from murmura.swarm.inputs.models.residency import SLOTS
+from murmura.swarm.inputs.models.residency import SLOTS, layer_source
 from murmura.swarm.runtime.hosting.device import (
     device_of,
     find_device,
@@ -77,10 +77,11 @@ def load_whole(
     stored_bits = 16 if 0 < stored_bytes < 0.9 * wide_bytes else 32
     kept_bits, nf4_parameters = min(bits, stored_bits), count_nf4(folder, files)
     build = partial(build_whole, folder, seed=0, tied=tied, files=files, frozen_bits=bits)
-    if streaming := _streaming(network, kept_bits, nf4_parameters, target):
-        return _load_streamed(folder, build, streaming)
-    device, room = _find_room(network, kept_bits, nf4_parameters, target)
-    is_small = wide_bytes <= min(_WIDENED_BYTES_MAX, _WIDENED_SHARE_MAX * room)
+    placement = _choose_placement(network, kept_bits, nf4_parameters, target)
+    if placement.streamed_layers:
+        return _load_streamed(folder, build, placement)
+    device = placement.device
+    is_small = wide_bytes <= min(_WIDENED_BYTES_MAX, _WIDENED_SHARE_MAX * placement.room_bytes)
 
     def place(weight: Tensor) -> Tensor:
         return (widened(weight) if is_small else weight).to(device)
@@ -90,48 +91,76 @@ def load_whole(
     return module.to(device).eval()
 
 
-class _Streaming(NamedTuple):
+class _Placement(NamedTuple):
     device: str
-    layers: int
+    room_bytes: int
+    streamed_layers: int = 0
     """Those that the device cannot hold, with the two that make room for them."""
-    is_mapped: bool
+    is_mapped: bool = False
     """The host cannot hold the whole model either."""
 
 
-def _streaming(network: Any, bits: int, nf4_parameters: int, target: Target) -> _Streaming | None:
-    """Return how to stream a model; None if it fits, or cannot be streamed."""
+def _choose_placement(network: Any, bits: int, nf4_parameters: int, target: Target) -> _Placement:
+    """Prefer a resident model, then a streamed one, then the CPU. Raises ModelTooLargeError."""
     device = find_device(target.device)
     room = target.host_bytes if device == "cpu" else free_bytes(device)
     size = _weight_bytes(network, bits, nf4_parameters)
-    if _HEADROOM * size <= room or bits > 16 or target.is_strict:
-        return None
+    need = _HEADROOM * size
+    if need <= room:
+        return _Placement(device, room)
+    fits_host = need <= target.host_bytes
+    if bits <= 16 and not target.is_strict:
+        layers, streamed_bytes = _layers_to_stream(network, size, room)
+        if layers and (device == "cpu" or _HEADROOM * streamed_bytes <= target.host_bytes):
+            return _Placement(device, room, layers, is_mapped=not fits_host)
+    place = "this machine" if device == "cpu" else device
+    precision = "NF4" if nf4_parameters else f"{bits}-bit"
+    problem = (
+        f"the model needs {_size(need)} with {precision} weights, and {place} has {_size(room)}"
+    )
+    if fits_host and target.device == "auto" and not target.is_strict:
+        log.warning("using the CPU: %s", problem)
+        return _Placement("cpu", target.host_bytes)
+    remedies = ["it fits with --device cpu"] if fits_host else []
+    if bits == 32 and need / 2 <= room:
+        remedies.append(
+            "`murmura export PATH --dtype bfloat16` writes a whole model at half the size"
+        )
+    if (quantized := _HEADROOM * _weight_bytes(network, 4, nf4_parameters)) <= room:
+        remedies.append(
+            f"4-bit weights would take {_size(quantized)}: use the adapters of a QLoRA run, or"
+            " quantize a GGUF export with llama.cpp"
+        )
+    remedies = remedies or ["use a larger machine, or the stages of a running pipeline"]
+    raise ModelTooLargeError("; ".join((problem, *remedies)))
+
+
+def _layers_to_stream(network: Any, size: float, room: int) -> tuple[int, float]:
+    """Return how many layers must wait outside `room`, and their bytes; 0 if no number is enough."""
     counts = [sum(map(Tensor.numel, layer)) for layer in layer_matrices(network)]
     other_bytes = 2 * (sum(map(Tensor.numel, network.parameters())) - sum(counts))
     if not counts or other_bytes >= size:
-        return None
+        return 0, 0.0
     layer_bytes = (size - other_bytes) / len(counts)
     resident = int((_STREAMED_SHARE_MAX * room - other_bytes) // layer_bytes) - SLOTS
-    layers = len(counts) - resident
-    if resident < 0 or (device != "cpu" and _HEADROOM * layers * layer_bytes > target.host_bytes):
-        return None
-    return _Streaming(device, layers, is_mapped=_HEADROOM * size > target.host_bytes)
+    layers = len(counts) - resident if resident >= 0 else 0
+    return layers, layers * layer_bytes
 
 
-def _load_streamed(folder: Path, build: Callable[[], CausalLm], streaming: _Streaming) -> CausalLm:
-    device = torch.device(streaming.device)
-    source = "the disk" if device.type == "cpu" else "host memory"
+def _load_streamed(folder: Path, build: Callable[[], CausalLm], placement: _Placement) -> CausalLm:
+    device, layers = torch.device(placement.device), placement.streamed_layers
     log.warning(
         "the model is too large to stay loaded, so each token waits for layers from %s; for"
         " everyday use, `murmura export PATH.gguf` and llama.cpp are faster",
-        source,
+        layer_source(on_gpu=device.type != "cpu"),
     )
     try:
-        with mapping(str(folder), streaming.layers, 0 if streaming.is_mapped else None):
+        with mapping(str(folder), layers, 0 if placement.is_mapped else None):
             module = build()
     except OSError as error:
         raise DataError(f"cannot store the model's layers: {error}") from error
     bound_attention(module.network)
-    module.stream(device, streaming.layers)
+    module.stream(device, layers)
     return module.to(device).eval()
 
 
@@ -147,35 +176,6 @@ def prepare_inference(module: CausalLm) -> CausalLm:
     module.fuse()
     module.adapt_to_gpu(lambda: True)
     return module
-
-
-def _find_room(network: Any, bits: int, nf4_parameters: int, target: Target) -> tuple[str, int]:
-    """Return a device that can hold the model, and its memory."""
-    device = find_device(target.device)
-    room = target.host_bytes if device == "cpu" else free_bytes(device)
-    need = _HEADROOM * _weight_bytes(network, bits, nf4_parameters)
-    if need <= room:
-        return device, room
-    place = "this machine" if device == "cpu" else device
-    precision = "NF4" if nf4_parameters else f"{bits}-bit"
-    problem = (
-        f"the model needs {_size(need)} with {precision} weights, and {place} has {_size(room)}"
-    )
-    if need <= target.host_bytes and target.device == "auto" and not target.is_strict:
-        log.warning("using the CPU: %s", problem)
-        return "cpu", target.host_bytes
-    remedies = ["it fits with --device cpu"] if need <= target.host_bytes else []
-    if bits == 32 and need / 2 <= room:
-        remedies.append(
-            "`murmura export PATH --dtype bfloat16` writes a whole model at half the size"
-        )
-    if (quantized := _HEADROOM * _weight_bytes(network, 4, nf4_parameters)) <= room:
-        remedies.append(
-            f"4-bit weights would take {_size(quantized)}: use the adapters of a QLoRA run, or"
-            " quantize a GGUF export with llama.cpp"
-        )
-    remedies = remedies or ["use a larger machine, or the stages of a running pipeline"]
-    raise ModelTooLargeError("; ".join((problem, *remedies)))
 
 
 def _weight_bytes(network: Any, bits: int, nf4_parameters: int = 0) -> float:

@@ -54,6 +54,11 @@ def layer_bytes(model: Transformer) -> int:
     return int(count * footprint.layer_bits(model) / 8)
 
 
+def layer_source(*, on_gpu: bool) -> str:
+    """Say where streamed layers wait."""
+    return "host memory" if on_gpu else "the disk"
+
+
 def bus_seconds(model: Transformer, streamed: int) -> float:
     """Return the least time of one pass that streams this many layers."""
     return streamed * layer_bytes(model) / _BUS_BYTES_S
