@@ -125,7 +125,7 @@ def test_an_earlier_invite_leads_to_the_teams_present_run_with_consent(kind):
 
 def lacking(package):
     return mock.patch(
-        "murmura.node.stored.forecast.requirements.importlib",
+        "murmura.swarm.runtime.extras.importlib",
         **{"util.find_spec": lambda name: None if name == package else name},
     )
 

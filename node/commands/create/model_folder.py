@@ -43,7 +43,7 @@ from murmura.swarm.inputs.huggingface.quantization import bitsandbytes
 from murmura.swarm.inputs.huggingface.stored import reading
 from murmura.swarm.inputs.huggingface.token_rows import UntrainedRows, untrained_rows
 from murmura.swarm.inputs.model_files.config import open_config
-from murmura.swarm.inputs.model_files.extra import needs_extra, quietly
+from murmura.swarm.inputs.model_files.extra import quietly, using_libraries
 from murmura.swarm.inputs.model_files.folder import (
     GGUF_SUFFIX,
     files_in,
@@ -110,7 +110,7 @@ class ModelFolder:
             raise DataError(f"{path} has only some stages' weights: name a complete model")
         threading.Thread(target=_hash_ahead, args=(path,), daemon=True).start()
         import_libraries()
-        with needs_extra(), quietly():  # the library would advise how to use an encoder
+        with using_libraries(), quietly():  # the library would advise how to use an encoder
             self.spec, self.has_weights = self._describe(choices)
         _check_nf4(path, choices)
         if not choices.size:

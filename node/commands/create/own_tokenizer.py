@@ -11,7 +11,7 @@ from typing import Final
 from murmura.node.commands.create.architecture import llama_of_size
 from murmura.node.commands.create.choices import NEW_TOKENIZER, Choices
 from murmura.node.errors import ConfigError
-from murmura.swarm.inputs.model_files.extra import needs_extra
+from murmura.swarm.inputs.model_files.extra import using_libraries
 
 _DEFAULT_TOKENS: Final = 49_152
 """The vocabulary of `DEFAULT_TOKENIZER`."""
@@ -37,7 +37,7 @@ def vocabulary_for(choices: Choices) -> int:
 
 def train_tokenizer(texts: Iterable[str], vocabulary: int) -> dict[str, bytes]:
     """Return the files of a byte-level BPE tokenizer like GPT-2's. Raises DataError, OSError."""
-    with needs_extra():
+    with using_libraries():
         from transformers import GPT2Tokenizer
 
     tokenizer = GPT2Tokenizer().train_new_from_iterator(

@@ -24,6 +24,7 @@ from murmura.node.machine.host.config import NodeConfig
 from murmura.node.machine.host.paths import SOCKET_NAME_BYTES_MAX, temporary_root
 from murmura.node.stored.exports.destination import occupation
 from murmura.node.stored.forecast.memory import memory_free_bytes
+from murmura.swarm.runtime.extras import check_extras
 from murmura.swarm.runtime.system.readings import process_age_s
 
 SCENARIOS: Final = {
@@ -146,11 +147,8 @@ def check_machine(options: Options, *, free_mb: int) -> None:
             f"the demo of mode {options.mode} takes {needed_mb} MB of memory, {free_mb} MB are free",
             "close some programs, or try --mode collective, which takes the least",
         )
-    if options.mode == "gossip" and importlib.util.find_spec("sklearn") is None:
-        raise NodeError(
-            "this demo trains on the digits dataset of scikit-learn, which is not installed",
-            "pip install scikit-learn, or another --mode",
-        )
+    if options.mode == "gossip":
+        check_extras({"sklearn": "digits"}, "the demo of mode gossip", NodeError)
 
 
 @contextmanager

@@ -27,18 +27,14 @@ from murmura.node.commands.script.schedule import SeekableSchedule, is_step_base
 from murmura.node.errors import BusyError, NodeError
 from murmura.node.machine.host.files import exclusive
 from murmura.node.machine.host.paths import default_state_dir
+from murmura.swarm.runtime.extras import needs_extra
 from murmura.swarm.training.script.thread import WITHOUT_END
 
 if TYPE_CHECKING:
     from murmura.node.commands.script.optimizer import Strategy
 
-try:
+with needs_extra("transformers", "murmura.TrainerCallback", NodeError):
     _Base: Any = importlib.import_module("transformers").TrainerCallback
-except ImportError as error:
-    raise NodeError(
-        "murmura.TrainerCallback needs transformers, which is not installed",
-        "pip install 'murmura[transformers]'",
-    ) from error
 
 _LOOK_S: Final = 0.5
 _NODE_OPTIONS: Final = ("listen", "state_dir", "private")

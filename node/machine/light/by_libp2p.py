@@ -5,7 +5,6 @@ It runs node.machine.light.client in a subprocess, as libp2p cannot be imported 
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import subprocess
 import sys
@@ -16,6 +15,7 @@ from murmura.node import exit_codes
 from murmura.node.errors import ConfigError, NodeError, UnavailableError
 from murmura.protocols.shown import shown
 from murmura.protocols.status.remote import QueryOutcome, RemoteStatus
+from murmura.swarm.runtime.extras import check_extras
 
 PEER_S: Final = 20.0
 """Time to start an interpreter, import py-libp2p (1.3 s) and query a distant node."""
@@ -23,11 +23,8 @@ PEER_S: Final = 20.0
 
 def check_installed() -> None:
     """Raise ConfigError when the extra is missing, naming it."""
-    if importlib.util.find_spec("libp2p") is None:
-        raise ConfigError(
-            "querying a node needs the extra `light`: Murmura installs p2pd only on Linux and macOS",
-            "install it as in the README, with `murmura[light]` instead of `murmura`",
-        )
+    subject = "without p2pd, which exists only for Linux and macOS, querying a node"
+    check_extras({"libp2p": "light"}, subject, ConfigError)
 
 
 def status_of(address: str, *, invite: str | None = None) -> RemoteStatus:

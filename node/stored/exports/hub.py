@@ -15,6 +15,7 @@ from murmura.node.errors import ConfigError, NodeError
 from murmura.protocols.ids import RunID
 from murmura.swarm.inputs.hub.errors import explained
 from murmura.swarm.inputs.model_files.folder import ABOUT, EXPERTS_INDEX, SMALL_FILES, read_json
+from murmura.swarm.runtime.extras import needs_extra
 
 _EXPORTED: Final = (*SMALL_FILES, ABOUT, "model*.safetensors", "adapter_*")
 """Patterns of what an export may write, and `from_pretrained` could load in place of newer files."""
@@ -84,12 +85,10 @@ class Repository:
     @contextmanager
     def _errors(self) -> Iterator[None]:
         try:
-            yield
+            with needs_extra("huggingface", "--push", ConfigError):
+                yield
         except NodeError:
             raise
-        except ImportError as error:
-            hint = 'install it with `pip install "murmura[huggingface]"`'
-            raise ConfigError("--push needs huggingface_hub", hint) from error
         except Exception as error:  # raised by several libraries and the network
             raise NodeError(
                 f"cannot push to {self.name}: {explained(error)}",

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import shutil
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,6 +18,7 @@ from murmura.protocols.run import RunSpec
 from murmura.protocols.shown import size_text
 from murmura.swarm.inputs.kinds.models.registry import model_kind
 from murmura.swarm.inputs.model_files.cache_folder import QUANTIZED, cached_bytes
+from murmura.swarm.runtime.extras import check_extras
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,12 +59,7 @@ class Storage:
 def check_packages(run: RunSpec, config: NodeConfig) -> None:
     """Raise ConfigError if an extra is missing. Imports none of them."""
     needed = model_kind(run.model).packages(holds_weights=config.host)
-    if missing := [name for name in needed if importlib.util.find_spec(name) is None]:
-        extras = ",".join(sorted({needed[name] for name in missing}))
-        raise ConfigError(
-            f"this run's model needs {missing[0]}, which is not installed here:"
-            f" pip install 'murmura[{extras}]'"
-        )
+    check_extras(needed, "this run's model", ConfigError)
 
 
 def check_machine(run: RunSpec, config: NodeConfig, folder: Path) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -10,6 +9,7 @@ from typing import Any, Final
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.clock import unix_s
 from murmura.node.stored.history.timeline import Record
+from murmura.swarm.runtime.extras import check_extras
 
 _SCALARS: Final = {
     "train": {
@@ -26,11 +26,7 @@ _NAME: Final = "events.out.tfevents.{}.murmura"
 
 def require_tensorboard() -> None:
     """Raise ConfigError if the extra is missing."""
-    if importlib.util.find_spec("tensorboard") is None:
-        raise ConfigError(
-            "`murmura run --tensorboard-dir` needs the extra `tensorboard`",
-            "install it with `pip install tensorboard`",
-        )
+    check_extras({"tensorboard": "tensorboard"}, "`murmura run --tensorboard-dir`", ConfigError)
 
 
 class EventFile:

@@ -4,17 +4,13 @@ from __future__ import annotations
 
 import numpy as np
 
-from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.data.images import Images, checked
+from murmura.swarm.runtime.extras import needs_extra
 
 
 def read_digits() -> Images:
     """Return the digits, with 17 grey levels scaled to 0-240. Raises DataError without scikit-learn."""
-    try:
+    with needs_extra("digits", "the digits dataset"):
         from sklearn.datasets import load_digits
-    except ImportError as error:
-        raise DataError(
-            "the digits dataset needs scikit-learn, which is not installed: pip install scikit-learn"
-        ) from error
     found = load_digits()
     return checked((found.images * 15).astype(np.uint8), found.target, "the digits")

@@ -16,6 +16,7 @@ from xml.parsers import expat
 from murmura.swarm.inputs.data.encodings import declared, encodings_of
 from murmura.swarm.inputs.data.errors import ENCODING_HINT, ParserUnavailableError, UnreadableError
 from murmura.swarm.inputs.data.tables import no_column
+from murmura.swarm.runtime.extras import needs_extra
 
 _BLOCK: Final = 1 << 16
 _HTML_MAX: Final = 32 << 20
@@ -33,10 +34,8 @@ _ROWS_AT_ONCE: Final = 64
 
 def read_html(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
     """Yield a page's visible text, without scripts, styles or markup, and one block per line."""
-    try:
+    with needs_extra("documents", "", ParserUnavailableError):
         from selectolax.lexbor import LexborHTMLParser
-    except ImportError as error:
-        raise missing_package("selectolax", "documents", error) from error
     raw = file.read(_HTML_MAX + 1)
     if len(raw) > _HTML_MAX:
         raise UnreadableError(f"has more than {_HTML_MAX >> 20} MiB in one page")
@@ -180,11 +179,9 @@ def _check_archive(file: BinaryIO) -> None:
 
 def read_pdf(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
     """Yield the text of each page."""
-    try:
+    with needs_extra("documents", "", ParserUnavailableError):
         import pypdf
         from pypdf.errors import PyPdfError
-    except ImportError as error:
-        raise missing_package("pypdf", "documents", error) from error
     try:
         reader = pypdf.PdfReader(file)
         if reader.is_encrypted and not reader.decrypt(""):
@@ -203,11 +200,9 @@ def read_pdf(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
 
 def read_parquet(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
     """Yield the text of every row, each followed by a zero byte."""
-    try:
+    with needs_extra("parquet", "", ParserUnavailableError):
         import pyarrow as pa
         from pyarrow import parquet
-    except ImportError as error:
-        raise missing_package("pyarrow", "parquet", error) from error
     try:
         table = parquet.ParquetFile(file)
         wanted = column.strip().casefold()
@@ -223,15 +218,6 @@ def read_parquet(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
                     yield text + "\0"
     except pa.ArrowException as error:
         raise arrow_problem(error) from error
-
-
-def missing_package(package: str, extra: str, error: Exception | None = None) -> UnreadableError:
-    """Return the error for a format whose library cannot be imported."""
-    if error is None or isinstance(error, ModuleNotFoundError):
-        return ParserUnavailableError(
-            f"needs {package}, of the extra `{extra}`: pip install {package}"
-        )
-    return ParserUnavailableError(f"needs {package}, which fails to load: {str(error)[:200]!a}")
 
 
 def arrow_problem(error: Exception) -> Exception:

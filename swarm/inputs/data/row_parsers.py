@@ -9,8 +9,10 @@ from collections.abc import Callable, Iterator
 from contextlib import closing
 from typing import Any, BinaryIO, Final
 
+from murmura.swarm.inputs.data.errors import ParserUnavailableError
 from murmura.swarm.inputs.data.number_formats import formatted
-from murmura.swarm.inputs.data.parsers import arrow_problem, missing_package
+from murmura.swarm.inputs.data.parsers import arrow_problem
+from murmura.swarm.runtime.extras import needs_extra
 
 _BATCH_ROWS: Final = 64
 _BUFFER_BYTES: Final = 1 << 20
@@ -18,11 +20,9 @@ _BUFFER_BYTES: Final = 1 << 20
 
 def read_parquet_rows(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
     """Yield each row as an object."""
-    try:
+    with needs_extra("huggingface", "", ParserUnavailableError):
         import pyarrow as pa
         from pyarrow import parquet
-    except ImportError as error:
-        raise missing_package("pyarrow", "huggingface", error) from error
     try:
         table = parquet.ParquetFile(file, buffer_size=_BUFFER_BYTES, pre_buffer=False)
         for batch in table.iter_batches(_BATCH_ROWS, use_threads=False):
@@ -51,10 +51,8 @@ def read_xlsx_rows(file: BinaryIO, encoding: str, column: str) -> Iterator[str]:
 
     A cell is its value as text, and its text with the number format if that is understood.
     """
-    try:
+    with needs_extra("huggingface", "", ParserUnavailableError):
         import openpyxl
-    except ImportError as error:
-        raise missing_package("openpyxl", "huggingface", error) from error
     book = openpyxl.load_workbook(file, read_only=True, data_only=True, keep_links=False)
     with closing(book):
         for sheet in book.worksheets:

@@ -14,7 +14,7 @@ from murmura.swarm.inputs.files.weights import PREFIX_BYTES, header_span
 from murmura.swarm.inputs.hub.client import HubClient
 from murmura.swarm.inputs.hub.errors import HubError
 from murmura.swarm.inputs.hub.repository import HubRepository
-from murmura.swarm.inputs.model_files.extra import needs_extra
+from murmura.swarm.inputs.model_files.extra import using_libraries
 from murmura.swarm.inputs.model_files.folder import (
     ADAPTER_CONFIG,
     CONFIG,
@@ -140,7 +140,7 @@ class HubModel:
     def _cached(self, file: NamedFile) -> Path | None:
         """The cache may hold what the token has fetched. Without consent, the Hub must serve the file."""
         repository = self.repository
-        with needs_extra():
+        with using_libraries():
             from huggingface_hub import try_to_load_from_cache
             from huggingface_hub.errors import HFValidationError
         try:

@@ -20,12 +20,12 @@ from murmura.protocols.shown import shown
 from murmura.swarm.inputs.hub.client import HubClient
 from murmura.swarm.inputs.hub.errors import HubError
 from murmura.swarm.inputs.hub.repository import HubRepository
-from murmura.swarm.inputs.model_files.extra import needs_extra
+from murmura.swarm.inputs.model_files.extra import using_libraries
 from murmura.swarm.runtime.state.files import replacing, write_all
 from murmura.swarm.runtime.system.calls import flush
 
 
-@needs_extra()
+@using_libraries()
 def cache_folder() -> Path:
     from huggingface_hub import constants
 

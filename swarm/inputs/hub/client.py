@@ -18,7 +18,7 @@ from murmura.protocols.errors import DataError
 from murmura.protocols.learning.notes import Say, Topic
 from murmura.protocols.shown import shown
 from murmura.swarm.inputs.hub.errors import HubError, explained, retry_after_s
-from murmura.swarm.inputs.model_files.extra import needs_extra
+from murmura.swarm.inputs.model_files.extra import using_libraries
 
 log = logging.getLogger(__name__)
 
@@ -116,7 +116,7 @@ class HubClient:
         failure = f"the Hugging Face Hub does not provide {repository}"
         if time.monotonic() < self._limited_until_s:
             raise HubError(f"{failure}: its rate limit is reached, for up to five minutes")
-        with needs_extra():  # its lock must not be held during a download
+        with using_libraries():  # its lock must not be held during a download
             import huggingface_hub.hf_api  # noqa: F401
         try:
             yield

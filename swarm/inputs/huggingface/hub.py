@@ -15,7 +15,7 @@ from murmura.swarm.inputs.hub.cache import cache_folder, fetch_model, snapshot_f
 from murmura.swarm.inputs.hub.client import HubClient
 from murmura.swarm.inputs.hub.errors import HubError, explained
 from murmura.swarm.inputs.hub.repository import HubRepository
-from murmura.swarm.inputs.model_files.extra import needs_extra
+from murmura.swarm.inputs.model_files.extra import using_libraries
 from murmura.swarm.inputs.model_files.folder import (
     CONFIG,
     FILES,
@@ -42,7 +42,7 @@ def is_hub_name(place: str) -> bool:
     )
 
 
-@needs_extra()
+@using_libraries()
 def download(
     name: str, *, patterns: Sequence[str] = _RUN_FILES, client: HubClient | None = None
 ) -> Path:
@@ -128,7 +128,7 @@ def find_revision(name: str, revision: str) -> Path | None:
     return None
 
 
-@needs_extra()
+@using_libraries()
 def find_fetched(name: str) -> Path | None:
     """Return the directory of a Hub model that is already on this machine."""
     from huggingface_hub import snapshot_download

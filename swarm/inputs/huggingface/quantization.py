@@ -11,11 +11,11 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
-from murmura.swarm.inputs.data.errors import DataError
 from murmura.swarm.inputs.huggingface import nf4
 from murmura.swarm.inputs.huggingface.conversion import Conversion
 from murmura.swarm.inputs.model_files.formats import BLOCK
 from murmura.swarm.inputs.model_files.offline import offline
+from murmura.swarm.runtime.extras import needs_extra
 from murmura.swarm.runtime.hosting import device
 
 _INT8_MAX: Final = 127
@@ -25,13 +25,8 @@ _INT8_MAX: Final = 127
 @offline()  # on some CPUs its import would download and run a kernel
 def bitsandbytes() -> Any:
     """Return `bitsandbytes.functional`. Raises DataError."""
-    try:
+    with needs_extra("quantization", "a model with 4-bit weights"):
         from bitsandbytes import functional
-    except ModuleNotFoundError as error:
-        raise DataError(
-            "4-bit weights need bitsandbytes, which is not installed here:"
-            " pip install 'murmura[quantization]'"
-        ) from error
     return functional
 
 

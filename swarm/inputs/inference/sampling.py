@@ -11,6 +11,7 @@ import torch
 from torch import Tensor
 
 from murmura.swarm.inputs.inference.model import Processor, RequestError
+from murmura.swarm.runtime.extras import needs_extra
 
 TEMPERATURE: Final = 0.8
 _GREEDY_BELOW: Final = 1e-6
@@ -46,13 +47,9 @@ class Sampler:
     ) -> None:
         self._temperature = sampling.temperature
         self._generator = seeded(sampling.seed)
-        try:
+        with needs_extra("huggingface", "sampling with these settings", RequestError):
             chosen = list(_penalties(sampling, prompt_length))
             self._filters = list(_filters(sampling))
-        except ImportError as error:
-            raise RequestError(
-                "these sampling settings need transformers: pip install 'murmura[huggingface]'"
-            ) from error
         replaced = set(map(type, chosen))
         self._penalties = [*(each for each in defaults if type(each) not in replaced), *chosen]
 

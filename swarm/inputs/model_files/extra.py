@@ -7,28 +7,20 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from murmura.protocols.errors import DataError
+from murmura.swarm.runtime.extras import needs_extra
 
 _ONE_AT_A_TIME: Final = threading.RLock()
 
 
 @contextmanager
-def needs_extra() -> Iterator[None]:
+def using_libraries() -> Iterator[None]:
     """Context manager or decorator for using the extra's libraries. Raises DataError if one is missing.
 
     Only one thread enters at a time: a second could see their circular imports half done, and they
     temporarily patch torch while building a model.
     """
-    with _ONE_AT_A_TIME:
-        try:
-            yield
-        except ModuleNotFoundError as error:
-            raise DataError(
-                f"this run's model needs {error.name or 'a package'}, which is not installed here:"
-                " pip install 'murmura[huggingface]'"
-            ) from error
-        except ImportError as error:
-            raise DataError(f"this run's model cannot be loaded here: {error}") from error
+    with _ONE_AT_A_TIME, needs_extra("huggingface", "this run's model"):
+        yield
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final, cast
 
 from murmura.protocols.errors import DataError
-from murmura.swarm.inputs.model_files.extra import needs_extra
+from murmura.swarm.inputs.model_files.extra import using_libraries
 
 _KERNELS: Final = "USE_HUB_KERNELS"
 _KERNEL_LOGGERS: Final = ("bitsandbytes.backends.cpu.ops", "kernels._internals.hf_hub")
@@ -32,11 +32,11 @@ class _ThreadFlag:
 
 @contextmanager
 def offline() -> Iterator[None]:
-    """Like `needs_extra`, and block this thread's hub requests. Other threads keep their access.
+    """Like `using_libraries`, and block the hub requests of this thread, but of no other.
 
     Optional hub kernels are disabled for the whole process until the block ends.
     """
-    with needs_extra():
+    with using_libraries():
         from huggingface_hub import constants
 
         # The environment variable is read only at import; this constant is read for every request.

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from murmura.protocols.errors import DataError
 from murmura.swarm.inputs.model_files.allowlist import allowed_tokenizer_config
 from murmura.swarm.inputs.model_files.config import read_config
-from murmura.swarm.inputs.model_files.extra import needs_extra, quietly
+from murmura.swarm.inputs.model_files.extra import quietly, using_libraries
 from murmura.swarm.inputs.model_files.folder import (
     CONFIG,
     TEMPLATE,
@@ -99,7 +99,7 @@ def start_tokens(tokenizer: Any) -> tuple[int, ...]:
 
 def open_tokenizer(folder: Path) -> Tokenizer:
     """Return the tokenizer that `tokenizer.json` alone defines. Raises DataError."""
-    with needs_extra():
+    with using_libraries():
         from tokenizers import Tokenizer
     check_tokenizer(folder / TOKENIZER)
     try:

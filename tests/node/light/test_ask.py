@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from murmura.node.errors import ConfigError, UnavailableError
-from murmura.node.machine.light import ask, by_libp2p
+from murmura.node.machine.light import ask
 from murmura.node.machine.light.ask import Asker, status_of
 from murmura.node.machine.light.by_p2pd import Questions
 from murmura.node.machine.light.question import read_target
@@ -203,8 +203,8 @@ def test_where_neither_p2pd_nor_libp2p_is_the_extra_is_named(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(ask, "_has_p2pd", lambda: False)
-    monkeypatch.setattr(by_libp2p.importlib.util, "find_spec", lambda name: None)
-    with pytest.raises(ConfigError, match="needs the extra `light`"):
+    monkeypatch.setattr("importlib.util.find_spec", lambda name: None)
+    with pytest.raises(ConfigError, match=r"murmura\[light\]"):
         status_of(f"/ip4/127.0.0.1/tcp/1/p2p/{SOMEBODY}")
 
 

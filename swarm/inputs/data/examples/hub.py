@@ -19,6 +19,7 @@ from murmura.swarm.inputs.hub.cache import cache_folder, fetch_file, snapshot_fo
 from murmura.swarm.inputs.hub.client import HubClient, Meter
 from murmura.swarm.inputs.hub.errors import HubError, explained
 from murmura.swarm.inputs.hub.repository import HubRepository
+from murmura.swarm.runtime.extras import needs_extra
 
 SNAPSHOT: Final = re.compile(r".*/datasets--([\w.-]+?)--([\w.-]+)/snapshots/([0-9a-f]+)")
 """A download's directory, with the dataset's owner, name and commit."""
@@ -68,15 +69,11 @@ def locate(
     if not named or suffix_of(place) in _FILES or Path(named[1]).parent.is_dir():
         return place
     client = HubClient(say=say, meter=meter)
-    try:
+    with needs_extra("huggingface", f"there is no file or directory {place}, and a Hub dataset"):
         import huggingface_hub  # noqa: F401
-
+    try:
         repository = HubRepository("dataset", named[1], named[2] or "", client=client).pinned()
         return str(_download(repository, subset, split, say))
-    except ImportError as error:
-        raise DataError(
-            f"there is no file or directory {place}, and Hub datasets need the extra `huggingface`"
-        ) from error
     except (HubError, OSError) as error:
         raise DataError(
             f"there is no file or directory {place}, and downloading it from the Hugging Face Hub"

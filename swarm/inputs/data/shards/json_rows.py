@@ -13,11 +13,11 @@ from collections.abc import Iterator, Mapping
 from typing import Any, BinaryIO, Final, TextIO
 
 from murmura.swarm.inputs.data.encodings import decoding_problem, encodings_of
-from murmura.swarm.inputs.data.errors import ContentError, UnreadableError
+from murmura.swarm.inputs.data.errors import ContentError, ParserUnavailableError, UnreadableError
 from murmura.swarm.inputs.data.examples.json_rows import json_rows
 from murmura.swarm.inputs.data.examples.layout import Layouts
 from murmura.swarm.inputs.data.formats import HEAD_BYTES
-from murmura.swarm.inputs.data.parsers import missing_package
+from murmura.swarm.runtime.extras import needs_extra
 
 _ZSTD: Final = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")
 """`pzstd` starts with a skippable frame."""
@@ -74,10 +74,13 @@ def json_object(line: bytes | str) -> dict[str, object] | None:
 
 
 def load_pyarrow() -> Any:
-    try:
-        import pyarrow.parquet
-    except Exception as error:  # a build for another NumPy raises ValueError
-        raise missing_package("pyarrow", "huggingface", error) from error
+    with needs_extra("huggingface", "", ParserUnavailableError):
+        try:
+            import pyarrow.parquet
+        except ImportError:
+            raise
+        except Exception as error:  # a build for another NumPy raises ValueError
+            raise ImportError(str(error)) from error
     return pyarrow
 
 

@@ -99,7 +99,7 @@ def test_a_package_that_is_not_installed_is_named(
     form = {"selectolax.lexbor": "html", "pypdf": "pdf", "pyarrow": "parquet"}[package]
     with (
         builtins.open(__file__, "rb") as file,
-        pytest.raises(UnreadableError, match=f"pip install {package.partition('.')[0]}"),
+        pytest.raises(UnreadableError, match=f"^needs {package.partition('.')[0]}, .* pip install"),
     ):
         list(parsers.READERS[form](file, "", ""))
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from murmura.swarm.inputs.data.errors import DataError
-from murmura.swarm.inputs.model_files.extra import needs_extra
+from murmura.swarm.inputs.model_files.extra import using_libraries
 from testkit.swarm.huggingface.folders import make_folder
 
 AT_ONCE = """
@@ -32,7 +32,7 @@ with ThreadPoolExecutor() as threads:
 
 def test_a_package_that_is_missing_is_named_with_what_installs_it() -> None:
     says = "nowhere, which is not installed here: pip install"
-    with pytest.raises(DataError, match=says), needs_extra():
+    with pytest.raises(DataError, match=says), using_libraries():
         import nowhere  # type: ignore[import-not-found]  # noqa: F401
 
 
