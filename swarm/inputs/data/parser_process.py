@@ -2,39 +2,36 @@
 
 The process has memory and per-file time limits, and may not use the network, run programs or write.
 `murmura config data` and each training node start it for the first such file and stop it after the last.
-
-Each request is a line of JSON. Responses are frames, prefixed with their kind and length.
 """
 
 from __future__ import annotations
 
 import errno
-import json
 import logging
-import os
 import signal
-import struct
-import subprocess
 import sys
 from collections.abc import Callable, Generator, Iterator, Mapping
 from pathlib import Path
 from types import TracebackType
-from typing import IO, Any, BinaryIO, Final, TypeAlias
+from typing import Any, BinaryIO, Final, TypeAlias
 from zipfile import BadZipFile
 
 from murmura.swarm.inputs.data.errors import ParserUnavailableError, UnreadableError
 from murmura.swarm.inputs.data.formats import opened
 from murmura.swarm.inputs.data.parsers import READERS
 from murmura.swarm.inputs.data.row_parsers import ROW_READERS
-from murmura.swarm.runtime.system.memory_cap import cap_memory, single_threaded_environment
-from murmura.swarm.runtime.system.tether import tethered_group
+from murmura.swarm.runtime.system.bounded_child import (
+    OUT_OF_TIME,
+    BoundedChild,
+    Parent,
+    allow_cpu_time,
+)
 
 MEMORY_MAX: Final = 1 << 30
 """Bytes. The largest real documents need a few hundred megabytes."""
 FILE_CPU_S: Final = 600.0
 """CPU time per file. 1,000 pages take a minute on a slow machine; no known valid file needs more."""
 _COMMAND: Final = (sys.executable, "-P", "-m", "murmura.swarm.inputs.data.parser_process")
-_FRAME: Final = struct.Struct("<cI")
 _TEXT = b"t"
 _END = b"e"
 _PROBLEM = b"p"
@@ -64,7 +61,7 @@ class Parser:
 
     def __init__(self, module: str = "") -> None:
         self._command = (*_COMMAND[:-1], module) if module else _COMMAND
-        self._process: subprocess.Popen[bytes] | None = None
+        self._child: BoundedChild | None = None
 
     def __enter__(self) -> Parser:
         return self
@@ -84,52 +81,34 @@ class Parser:
 
         Raises UnreadableError.
         """
-        process = self._process or self._start()
-        assert process.stdin is not None
-        assert process.stdout is not None
-        request = [str(path.absolute()), form, encoding, column]
+        child = self._child = self._child or BoundedChild(self._command)
         whole = False
         try:
-            process.stdin.write(json.dumps(request).encode() + b"\n")
-            process.stdin.flush()
-            while (frame := _read_frame(process.stdout)) is not None:
-                kind, content = frame
+            child.send([str(path.absolute()), form, encoding, column])
+            while (answer := child.receive()) is not None:
+                kind, text = answer
                 if kind == _TEXT:
-                    yield content.decode()
+                    yield text
                     continue
                 whole = True
                 if kind == _PROBLEM:
-                    raise UnreadableError(content.decode())
+                    raise UnreadableError(text)
                 if kind == _UNAVAILABLE:
-                    raise ParserUnavailableError(content.decode())
+                    raise ParserUnavailableError(text)
                 return
-            raise _exit_problem(process.wait())
-        except BrokenPipeError as error:
-            raise _exit_problem(process.wait()) from error
+            raise _exit_problem(child.exit_code())
         finally:
             if not whole:
                 self._end()
 
-    def _start(self) -> subprocess.Popen[bytes]:
-        self._process = subprocess.Popen(
-            self._command,
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.DEVNULL,
-            env=single_threaded_environment(),
-            process_group=tethered_group(),
-        )
-        return self._process
-
     def _end(self) -> None:
-        if self._process is not None:
-            self._process.kill()
-            self._process.communicate()
-            self._process = None
+        if self._child is not None:
+            self._child.close()
+            self._child = None
 
 
 def _exit_problem(code: int) -> UnreadableError:
-    if code == -signal.SIGPROF:
+    if code == OUT_OF_TIME:
         return UnreadableError(f"takes more than {FILE_CPU_S / 60:.0f} minutes to read")
     if -code in _CRASHES:
         return UnreadableError(
@@ -145,34 +124,20 @@ def _exit_problem(code: int) -> UnreadableError:
     )
 
 
-def _read_frame(stream: IO[bytes]) -> tuple[bytes, bytes] | None:
-    header = stream.read(_FRAME.size)
-    if len(header) < _FRAME.size:
-        return None
-    kind, size = _FRAME.unpack(header)
-    content = stream.read(size)
-    return (kind, content) if len(content) == size else None
-
-
 def main(readers: Mapping[str, Reader] = READERS | ROW_READERS) -> None:
     """Serve requests until the input ends."""
-    cap_memory(MEMORY_MAX)
+    parent = Parent(MEMORY_MAX)
     logging.disable()  # pypdf warns of every oddity
-    requests = sys.stdin.buffer
-    answers = os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # keep library output out of our responses
     armed = False
-    for line in requests:
-        path, form, encoding, column = json.loads(line)
-        signal.setitimer(signal.ITIMER_PROF, FILE_CPU_S)
+    for (path, form, encoding, column), _ in parent.requests():
+        allow_cpu_time(FILE_CPU_S)
         if not armed:
             sys.addaudithook(_refuse)
             armed = True
         try:
-            _answer(answers, Path(path), readers[form], encoding, column)
+            _answer(parent, Path(path), readers[form], encoding, column)
         except Exception as error:  # noqa: BLE001 - the boundary: whatever a library does with a damaged file
-            _write(answers, _UNAVAILABLE if _is_local(error) else _PROBLEM, _explain(error))
-        answers.flush()
+            parent.answer(_UNAVAILABLE if _is_local(error) else _PROBLEM, _explain(error))
 
 
 def _is_local(error: Exception) -> bool:
@@ -192,17 +157,12 @@ def _explain(error: Exception) -> str:
     return f"cannot be read: {type(error).__name__}: {error}"[:200]
 
 
-def _answer(answers: BinaryIO, path: Path, read: Reader, encoding: str, column: str) -> None:
+def _answer(parent: Parent, path: Path, read: Reader, encoding: str, column: str) -> None:
     with opened(path) as file:
         for text in read(file, encoding, column):
             if text:
-                _write(answers, _TEXT, text)
-    _write(answers, _END, "")
-
-
-def _write(answers: BinaryIO, kind: bytes, text: str) -> None:
-    content = text.encode("utf-8", "replace")
-    answers.write(_FRAME.pack(kind, len(content)) + content)
+                parent.answer(_TEXT, text)
+    parent.answer(_END, "")
 
 
 def _refuse(event: str, arguments: tuple[Any, ...]) -> None:

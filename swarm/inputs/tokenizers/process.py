@@ -1,24 +1,25 @@
 """Tokenizes a run's data in a child process with limited memory and CPU time.
 
 A tokenizer contains regular expressions, whose cost on a given text cannot be predicted.
-Requests and answers are lines of JSON; the first request is the tokenizer itself.
+The first request is the tokenizer itself.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import signal
-import subprocess
 import sys
-import weakref
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from murmura.protocols.errors import DataError
-from murmura.swarm.runtime.system.memory_cap import cap_memory, single_threaded_environment
-from murmura.swarm.runtime.system.tether import tethered_group
+from murmura.swarm.runtime.system.bounded_child import (
+    OUT_OF_TIME,
+    BoundedChild,
+    Parent,
+    allow_cpu_time,
+    cpu_seconds_left,
+)
 
 if TYPE_CHECKING:
     from tokenizers import Tokenizer
@@ -31,6 +32,8 @@ _TEXT_S: Final = 1e-3
 _BYTE_TOKENS: Final = 4
 _RESERVE_TOKENS: Final = 1 << 16
 _THREADS_MAX: Final = 8
+_TOKENS = b"t"
+_PROBLEM = b"p"
 _COMMAND: Final = (sys.executable, "-P", "-m", "murmura.swarm.inputs.tokenizers.process")
 
 
@@ -45,44 +48,31 @@ class TokenizerProcess:
 
     def __init__(self, tokenizer: Tokenizer) -> None:
         self._tokenizer = tokenizer
-        self._process: subprocess.Popen[bytes] | None = None
+        self._child: BoundedChild | None = None
 
     def close(self) -> None:
-        if self._process is not None:
-            _end(self._process)
-            self._process = None
+        if self._child is not None:
+            self._child.close()
+            self._child = None
 
     def encode(self, texts: Sequence[str], *, offsets: bool = False) -> list[Encoded]:
         """Tokenize without adding special tokens. Raises DataError."""
-        requests: list[object] = [[texts, offsets]]
-        if self._process is None:
-            self._process = subprocess.Popen(
-                _COMMAND,
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.DEVNULL,
-                env=single_threaded_environment() | {"RAYON_NUM_THREADS": str(_threads())},
-                process_group=tethered_group(),
-            )
-            weakref.finalize(self, _end, self._process)
+        if self._child is None:
+            self._child = BoundedChild(_COMMAND, {"RAYON_NUM_THREADS": str(_threads())})
             tokenizer = self._tokenizer
-            requests.insert(0, [tokenizer.to_str(), tokenizer.encode_special_tokens, _RESERVE_S])
-        process = self._process
-        assert process.stdin is not None
-        assert process.stdout is not None
-        with suppress(BrokenPipeError):
-            process.stdin.writelines(json.dumps(each).encode() + b"\n" for each in requests)
-            process.stdin.flush()
-        if (line := process.stdout.readline()).endswith(b"\n"):
-            answer = json.loads(line)
-        elif process.wait() == -signal.SIGPROF:
-            answer = "it takes far more time than any real tokenizer"
-        else:
-            answer = f"it crashed, or needs more than {_MEMORY_MAX >> 30} GiB"
-        if isinstance(answer, str):
+            self._child.send([tokenizer.to_str(), tokenizer.encode_special_tokens, _RESERVE_S])
+        self._child.send([texts, offsets])
+        kind, text = self._child.receive() or (_PROBLEM, _exit_problem(self._child.exit_code()))
+        if kind == _PROBLEM:
             self.close()
-            raise DataError(f"the model's tokenizer cannot be used on this data: {answer}")
-        return [Encoded(*each) for each in answer]
+            raise DataError(f"the model's tokenizer cannot be used on this data: {text}")
+        return [Encoded(*each) for each in json.loads(text)]
+
+
+def _exit_problem(code: int) -> str:
+    if code == OUT_OF_TIME:
+        return "it takes far more time than any real tokenizer"
+    return f"it crashed, or needs more than {_MEMORY_MAX >> 30} GiB"
 
 
 def _threads() -> int:
@@ -92,36 +82,30 @@ def _threads() -> int:
     return min(count or os.cpu_count() or 1, _THREADS_MAX)
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
-    with suppress(BrokenPipeError), process:
-        process.kill()
-
-
 def main() -> None:
     """Answer until the input ends."""
-    cap_memory(_MEMORY_MAX)
+    parent = Parent(_MEMORY_MAX)
     from tokenizers import Tokenizer
 
-    serialized, split_special, reserve_s = json.loads(sys.stdin.readline())
-    signal.setitimer(signal.ITIMER_PROF, reserve_s)
+    requests = parent.requests()
+    (serialized, split_special, reserve_s), _ = next(requests)
+    allow_cpu_time(reserve_s)
     tokenizer = Tokenizer.from_str(serialized)
     tokens_left = _RESERVE_TOKENS
     tokenizer.encode_special_tokens = split_special
-    for line in sys.stdin:
-        texts, offsets = json.loads(line)
-        left_s = min(reserve_s, signal.getitimer(signal.ITIMER_PROF)[0])
-        signal.setitimer(signal.ITIMER_PROF, left_s + _BYTE_S * len(line) + _TEXT_S * len(texts))
-        answer: object = f"it produces more than {_BYTE_TOKENS} tokens per byte"
+    for (texts, offsets), size in requests:
+        allow_cpu_time(min(reserve_s, cpu_seconds_left()) + _BYTE_S * size + _TEXT_S * len(texts))
         try:
             encoded = tokenizer.encode_batch(texts, add_special_tokens=False)
         except Exception as error:  # noqa: BLE001 - the library raises nothing narrower
-            answer = ascii(str(error)[:200])
+            parent.answer(_PROBLEM, ascii(str(error)[:200]))
+            continue
+        tokens_left += _BYTE_TOKENS * size - sum(map(len, encoded))
+        if tokens_left < 0:
+            parent.answer(_PROBLEM, f"it produces more than {_BYTE_TOKENS} tokens per byte")
         else:
-            tokens_left += _BYTE_TOKENS * len(line) - sum(map(len, encoded))
-            if tokens_left >= 0:
-                answer = [[each.ids, each.offsets if offsets else []] for each in encoded]
-        sys.stdout.write(json.dumps(answer) + "\n")
-        sys.stdout.flush()
+            rows = [[each.ids, each.offsets if offsets else []] for each in encoded]
+            parent.answer(_TOKENS, json.dumps(rows))
 
 
 if __name__ == "__main__":

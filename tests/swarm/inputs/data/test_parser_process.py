@@ -113,7 +113,7 @@ def test_the_parsers_threads_do_not_depend_on_the_parents_environment(tmp_path, 
             monkeypatch.setenv(name, str(count))
         with Parser() as parser:
             assert list(parser.pieces(tmp_path / "a", "parquet", column="text")) == ["word\0"]
-            return psutil.Process(parser._process.pid).num_threads()
+            return psutil.Process(parser._child.pid).num_threads()
 
     assert threads(64) == threads(1)
 
@@ -124,7 +124,7 @@ def test_the_tokenizers_threads_are_bounded(monkeypatch):
     monkeypatch.setenv("TOKENIZERS_PARALLELISM", "true")
     child = TokenizerProcess(tokenizers.Tokenizer(tokenizers.models.WordLevel({"a": 0}, "a")))
     assert len(child.encode(["a"] * 100)) == 100
-    assert psutil.Process(child._process.pid).num_threads() <= 10
+    assert psutil.Process(child._child.pid).num_threads() <= 10
     child.close()
 
 
