@@ -208,7 +208,7 @@ class Weights:
             return {
                 n: found[n][0] if isinstance(found[n], list) else found[n] for n in (name, *found)
             }
-        # On the meta device, torch 2.9 asserts that shapes agree.
+        # On the meta device, torch may assert that shapes agree.
         except (AssertionError, KeyError, RuntimeError, ValueError) as error:
             refuse_lacking(self._folder, _gaps({key for key, _ in self._sources[name]}))
             raise self._misfit(f"{name}: {error}") from error

@@ -419,9 +419,7 @@ def _generation(device: torch.device) -> int:
 
 def cpu_has_bfloat16() -> bool:
     """Tell whether the CPU has bfloat16 instructions. Emulating them is slower than float32."""
-    # Releases of torch without this function train in float32.
-    found: dict[str, Any] = getattr(torch.cpu, "get_capabilities", dict)()
-    return any(map(found.get, BFLOAT16_CPU_FLAGS))
+    return any(map(torch.cpu.get_capabilities().get, BFLOAT16_CPU_FLAGS))
 
 
 def launch_seconds(device: torch.device, layers: int) -> float:
