@@ -132,7 +132,11 @@ def _install(build: str) -> str:
 
 
 def nvidia_smi(*arguments: str) -> str:
-    """Return that program's output; empty if it is missing or fails. May block for seconds."""
+    """Return that program's output; empty if it is missing or fails. May block for seconds.
+
+    `nvidia-ml-py` would call the driver within the daemon, where a call to a hung GPU cannot be
+    ended. A child process has a timeout, and loads the present library after a driver update.
+    """
     path = os.pathsep.join([str(ROOT / _WSL_LIBRARIES), *os.get_exec_path()])
     if not (has_driver() and (program := shutil.which("nvidia-smi", path=path))):
         return ""

@@ -1,7 +1,9 @@
 """Downloads whole files into this machine's Hub cache, for a repository that the user has named.
 
-`huggingface_hub` transfers files in parallel, but cannot be throttled. So under the operator's
-limits, files are streamed into the layout that it uses on disks without symbolic links.
+`huggingface_hub` transfers files in parallel. Under the operator's limits, files are instead
+streamed into the layout that it uses on disks without symbolic links, for two reasons. The library
+deletes an interrupted download, so each attempt would spend the traffic allowance again. And it can
+be throttled only through `set_client_factory` with Xet off, both of which affect the whole process.
 """
 
 from __future__ import annotations
