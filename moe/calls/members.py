@@ -13,6 +13,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.result.messages import Message, ResultReport
 from murmura.protocols.moe.safeguard import REPORT_LIFE_S
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller
+from murmura.swarm.runtime.waiting import Changes
 
 log = logging.getLogger(__name__)
 
@@ -40,7 +41,7 @@ class Members:
         self._heard: dict[PeerID, tuple[float, ResultReport]] = {}
         self._told: dict[PeerID, tuple[float, object]] = {}
         self._asking: set[PeerID] = set()
-        self._changed = trio.Event()
+        self._changed = Changes()
 
     @property
     def reports(self) -> Mapping[PeerID, ResultReport]:
@@ -72,12 +73,11 @@ class Members:
 
     def note_news(self) -> None:
         """Note that our report or a member's has changed."""
-        self._changed.set()
-        self._changed = trio.Event()
+        self._changed.notify()
 
     async def wait_for_news(self) -> None:
         """Wait at most LOOK_S. The pause bounds the work that a member's reports can cause."""
-        changed = self._changed
+        changed = self._changed.upcoming()
         with trio.move_on_after(LOOK_S):
             await trio.sleep(_PAUSE_S)
             await changed.wait()

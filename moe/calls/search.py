@@ -26,6 +26,7 @@ from murmura.protocols.moe.view import HostStatement, PrefixView
 from murmura.protocols.network.records import SKEW_S_MAX, run_key
 from murmura.protocols.status.moe import SearchStatus
 from murmura.protocols.wire.ports import Directory, DirectoryRecord
+from murmura.swarm.runtime.waiting import Changes
 
 log = logging.getLogger(__name__)
 
@@ -61,7 +62,7 @@ class ExpertSearch:
         self._looked = looked
         self._found = found
         self._look_ups = LookUps(view)
-        self._learned = trio.Event()
+        self._learned = Changes()
         self._hurry = trio.Event()
         self._seconds: deque[float] = deque(maxlen=_RECENT_MAX)
         self._looks: deque[float] = deque(maxlen=_RECENT_MAX)
@@ -84,7 +85,7 @@ class ExpertSearch:
         began_s = trio.current_time()
         search = BeamSearch(grid, scores, beam=beam, until_s=began_s + PATIENCE_S)
         while True:
-            learned = self._learned
+            learned = self._learned.upcoming()
             step = search.proceed(self.view, trio.current_time())
             if isinstance(step, Found):
                 self._seconds.append(trio.current_time() - began_s)
@@ -122,7 +123,7 @@ class ExpertSearch:
         def first(records: Sequence[DirectoryRecord]) -> None:
             known = self._statements_untrusted(records, blame=False)  # they will be read again
             self._look_ups.began_to_answer(prefix, known, asked_s=asked_s)
-            self._tell_searches()
+            self._learned.notify()
 
         nothing_known = self.view.asked_s(prefix) == -math.inf
         key = run_key(self._run, prefix.topic)
@@ -135,14 +136,10 @@ class ExpertSearch:
             now_s = trio.current_time()
             tell = self._look_ups.ended(prefix, statements, asked_s=asked_s, now_s=now_s)
         self._looks.append(now_s - asked_s)
-        self._tell_searches()
+        self._learned.notify()
         self._hurry.set()
         if tell:
             self._looked()
-
-    def _tell_searches(self) -> None:
-        self._learned.set()
-        self._learned = trio.Event()
 
     def _statements_untrusted(
         self, records: Sequence[DirectoryRecord], *, blame: bool = True

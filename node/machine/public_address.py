@@ -19,6 +19,7 @@ from murmura.protocols.ids import PeerID
 from murmura.protocols.network import stun
 from murmura.protocols.network.addresses import is_loopback, is_public
 from murmura.protocols.network.punching import ports_of
+from murmura.swarm.runtime.waiting import GrowingPause
 
 log = logging.getLogger(__name__)
 
@@ -110,16 +111,19 @@ class PublicAddresses:
                     await self._check(asks_stun=True, asks_router=self._mapping.held is not None)
 
     async def _check_regularly(self) -> None:
-        pause_s = _CHECK_FIRST_S
+        pause = GrowingPause(first_s=_CHECK_FIRST_S, longest_s=CHECK_S)
         while True:
             held = self._mapping.held
             lease_s = held.lease.seconds if held else math.inf
-            await trio.sleep(max(_CHECK_FIRST_S, min(pause_s, lease_s / 2)))
+            await trio.sleep(max(_CHECK_FIRST_S, min(pause.seconds, lease_s / 2)))
             is_alone = not await self._transport.peers()
             async with self._lock:
                 await self._check(asks_stun=is_alone, asks_router=True)
             is_lost = held and not self._mapping.held
-            pause_s = _CHECK_FIRST_S if is_lost else min(2 * pause_s, CHECK_S)
+            if is_lost:
+                pause.reset()
+            else:
+                pause.double()
 
     async def _check(self, *, asks_stun: bool, asks_router: bool, is_first: bool = False) -> None:
         if asks_stun:

@@ -41,6 +41,7 @@ from murmura.swarm.runtime.calls.rpc import Rpc
 from murmura.swarm.runtime.hosting.progress import advance
 from murmura.swarm.runtime.resources import Resources
 from murmura.swarm.runtime.tensors.wire import bytes_of
+from murmura.swarm.runtime.waiting import Changes
 from murmura.swarm.training.learner.batch import Batch
 from murmura.swarm.training.learner.learner import Learner
 
@@ -90,12 +91,11 @@ class Speeds:
         self._workload = workload
         self._start = start
         self._latest = _Measurement()
-        self._applied = trio.Event()
+        self._applied = Changes()
 
     def observe(self, event: CollectiveEvent) -> None:
         if isinstance(event, MeanApplied):
-            self._applied.set()
-            self._applied = trio.Event()
+            self._applied.notify()
 
     @property
     def can_measure(self) -> bool:

@@ -107,6 +107,7 @@ from murmura.swarm.runtime.hosting.compute import ComputeThread
 from murmura.swarm.runtime.state.initial import InitialState
 from murmura.swarm.runtime.state.rpcs import STATE
 from murmura.swarm.runtime.state.transfer import Snapshots
+from murmura.swarm.runtime.waiting import Changes
 
 log = logging.getLogger(__name__)
 
@@ -234,8 +235,8 @@ class PipelinePeer:
         """The checkpoint from which this node resumes is being loaded."""
         self._sending_last_record = False
         self._stopping = False
-        self._moved_on = trio.Event()
-        """Set and replaced when a record is learned or the ledger is replaced."""
+        self._moved_on = Changes()
+        """Notified when a record is learned or the ledger is replaced."""
         self._said_step_s = -math.inf
         before = restart.found.disk.incarnation if restart is not None else None
         self._incarnation = rng.getrandbits(62) if before is None else before
@@ -457,7 +458,7 @@ class PipelinePeer:
         """Prepare the coming steps' data, and take no leases while that of the next one is missing."""
         while True:
             record = self.ledger.record
-            moved_on = self._moved_on
+            moved_on = self._moved_on.upcoming()
             if record is not None and not prefetch.advance(record.step + 1):
                 self.trainer.paused = True
                 await prefetch.ready_soon(record.step + 1)
@@ -574,7 +575,7 @@ class PipelinePeer:
         before = self._last.members if self._last is not None else ()
         self._last_record.learned(record, before)
         self._last = record
-        self._note_move()
+        self._moved_on.notify()
         if self.ledger.member is not None:  # the record names the current incarnation
             self._given_up = self._evicted_with = None
             if self.restarting is not None:
@@ -603,10 +604,6 @@ class PipelinePeer:
         self.feed(
             RecordLearned(trio.current_time(), record, self.ledger.leader_peer or record.lead)
         )
-
-    def _note_move(self) -> None:
-        self._moved_on.set()
-        self._moved_on = trio.Event()
 
     def _level_of(self, record: Record, before: Sequence[Member]) -> int:
         """Return a record's log level. A fast run commits twenty steps a second, which would bury the important lines."""
@@ -784,7 +781,7 @@ class PipelinePeer:
             self.feed(DrainWanted(now_s))
         if self._stopping:
             self.feed(StopWanted(now_s))
-        self._note_move()
+        self._moved_on.notify()
 
     def _leave(self) -> None:
         if self._nursery is None:

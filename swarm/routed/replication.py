@@ -33,6 +33,7 @@ from murmura.swarm.runtime.driver import Driver
 from murmura.swarm.runtime.presence import Presence
 from murmura.swarm.runtime.resources import Resources
 from murmura.swarm.runtime.state.chunks import FetchError
+from murmura.swarm.runtime.waiting import Changes
 
 log = logging.getLogger(__name__)
 
@@ -74,7 +75,7 @@ class Replication:
         )
         self._driver = Driver(handle=self._handle, wake_at_s=lambda: self.core.wake_at_s)
         self._nursery: trio.Nursery | None = None
-        self._handled = trio.Event()
+        self._handled = Changes()
         self._writing = trio.Lock()
         """Held from writing a file until its card is stored, which keeps it from being deleted."""
 
@@ -121,8 +122,7 @@ class Replication:
     def _handle(self, event: events.Event) -> None:
         for effect in self.core.handle(event):
             self._perform(effect)
-        self._handled.set()
-        self._handled = trio.Event()
+        self._handled.notify()
 
     def _perform(self, effect: events.Effect) -> None:
         match effect:

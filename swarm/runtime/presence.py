@@ -10,6 +10,7 @@ import trio
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.network.records import run_key
 from murmura.protocols.wire.ports import Directory, DirectoryRecord, Host
+from murmura.swarm.runtime.waiting import Changes
 
 ANNOUNCED_S: Final = 180.0
 """How long joining peers may still find a crashed peer's record. They contact several peers."""
@@ -42,14 +43,14 @@ class Presence:
         self._records = records
         self._value: bytes | None = None
         self._searching = True
-        self._changed = trio.Event()
+        self._changed = Changes()
         self._hurry = trio.Event()
 
     def announce(self, value: bytes | None) -> None:
         """Set the value to announce. None announces that we left."""
         if value != self._value:
             self._value = value
-            self._wake()
+            self._changed.notify()
 
     def look_now(self) -> None:
         """Schedule an early lookup, after a message from a peer not yet found in the DHT."""
@@ -59,7 +60,7 @@ class Presence:
         """Start or stop lookups. They are frequent at first for a fast start, then every ten seconds."""
         if searching != self._searching:
             self._searching = searching
-            self._wake()
+            self._changed.notify()
 
     async def run(self) -> None:
         """Announce and look up until cancelled. The DHT renews announcements automatically."""
@@ -71,14 +72,10 @@ class Presence:
         """Announce immediately that we left (best effort)."""
         await self._directory.withdraw(self._key)
 
-    def _wake(self) -> None:
-        self._changed.set()
-        self._changed = trio.Event()
-
     async def _keep_announced(self) -> None:
         announced: bytes | None = None
         while True:
-            changed = self._changed  # read first: it may change during the DHT write
+            changed = self._changed.upcoming()  # read first: it may change during the DHT write
             value = self._value
             if value is not None and value != announced:
                 await self._directory.announce(self._key, value, ANNOUNCED_S)
@@ -90,7 +87,7 @@ class Presence:
     async def _keep_looking(self) -> None:
         pause_s = LOOK_UP_FIRST_S
         while True:
-            changed = self._changed
+            changed = self._changed.upcoming()
             if not self._searching:
                 await changed.wait()
                 pause_s = LOOK_UP_FIRST_S

@@ -37,6 +37,7 @@ from murmura.swarm.inputs.model_files.folder import (
 from murmura.swarm.mode_info import NodeOptions
 from murmura.swarm.runtime.hosting.compute import ComputeThread
 from murmura.swarm.runtime.state.manifest import Manifest
+from murmura.swarm.runtime.waiting import GrowingPause
 
 log = logging.getLogger(__name__)
 
@@ -97,18 +98,18 @@ async def serve_shards(
 
 
 async def _repeat(offer: Callable[[], Awaitable[None]], *, until_done: bool = False) -> None:
-    pause_s = _POLL_S
+    pause = GrowingPause(first_s=_POLL_S, longest_s=_RETRY_MAX_S)
     while True:
         try:
             await offer()
         except (DataError, OSError) as error:  # a node that needs the file reports it
             log.info("not served to members: %s", error)
-            pause_s = min(_RETRY_MAX_S, 2 * pause_s)
+            pause.double()
         else:
             if until_done:
                 return
-            pause_s = _POLL_S
-        await trio.sleep(pause_s)
+            pause.reset()
+        await trio.sleep(pause.seconds)
 
 
 async def _offer_model(transfers: Transfers, run: RunSpec, model: ModelDirectory) -> None:

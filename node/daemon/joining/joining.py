@@ -41,6 +41,7 @@ from murmura.protocols.status.services import JoiningSection
 from murmura.protocols.wire.ports import DirectoryRecord, PeerUnreachableError
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
 from murmura.swarm.runtime.public_rpcs import RUN
+from murmura.swarm.runtime.waiting import GrowingPause
 
 log = logging.getLogger(__name__)
 
@@ -326,7 +327,7 @@ class Joining:
         """Announce this node and discover members. The DHT client renews the announcement."""
         machine = self._machine
         announced: tuple[Sequence[str], int] = ((), 0)
-        pause_s = REFRESH_FIRST_S
+        pause = GrowingPause(first_s=REFRESH_FIRST_S, longest_s=REFRESH_EVERY_S)
         while True:
             addresses = tuple(machine.host.addresses())[:ADDRESSES_MAX]
             # Our addresses and, to the precision that matters, our start time.
@@ -345,13 +346,13 @@ class Joining:
                 if record.peer != machine.peer_id and (addresses := _addresses_untrusted(record))
             )
             await self._meet(records)
-            with trio.move_on_after(pause_s * machine.rng.uniform(0.8, 1.2)) as pause:
+            with trio.move_on_after(pause.seconds * machine.rng.uniform(0.8, 1.2)) as timeout:
                 await machine.duplicate.look_now.wait()
             machine.duplicate.look_now = trio.Event()
-            # After a requested check, check again soon: the cause may also have affected the DHT.
-            pause_s = (
-                min(2 * pause_s, REFRESH_EVERY_S) if pause.cancelled_caught else REFRESH_FIRST_S
-            )
+            if timeout.cancelled_caught:
+                pause.double()
+            else:  # the cause of a requested check may also have affected the DHT
+                pause.reset()
 
     async def _announce(self, addresses: tuple[str, ...]) -> None:
         record = msgpack.packb(encode(MemberRecord(addresses=addresses, start=self._machine.start)))

@@ -14,6 +14,7 @@ from murmura.node.machine.machine import Machine
 from murmura.protocols.ids import PeerID, RunID
 from murmura.protocols.member.names import name_bytes, name_problem, name_untrusted
 from murmura.protocols.status.services import KnownSection
+from murmura.swarm.runtime.waiting import GrowingPause
 
 LOOK_FIRST_S: Final = 5.0
 LOOK_EVERY_S: Final = 120.0
@@ -35,14 +36,14 @@ class Names:
         """Publish and collect names until cancelled."""
         machine = self._machine
         task_status.started()
-        pause_s = LOOK_FIRST_S
+        pause = GrowingPause(first_s=LOOK_FIRST_S, longest_s=LOOK_EVERY_S)
         if machine.config.name:
             await machine.directory.announce(self._key, name_bytes(machine.config.name), LIFETIME_S)
         while True:
             records = await machine.directory.look_up(self._key)
             self.learn({record.peer: name_untrusted(record.value) for record in records})
-            await trio.sleep(pause_s * machine.rng.uniform(0.8, 1.2))
-            pause_s = min(LOOK_EVERY_S, 2 * pause_s)
+            await trio.sleep(pause.seconds * machine.rng.uniform(0.8, 1.2))
+            pause.double()
 
     async def drain(self, deadline_s: float) -> None:
         """Leave the name published for a while, since peers may still refer to this node."""

@@ -38,6 +38,7 @@ from murmura.protocols.run.public import DetailedStatus
 from murmura.protocols.status.node import named_sections
 from murmura.protocols.status.services import ContributionsSection
 from murmura.swarm.runtime.public_rpcs import DETAILED, STATUS
+from murmura.swarm.runtime.waiting import GrowingPause
 
 log = logging.getLogger(__name__)
 
@@ -195,7 +196,7 @@ class Crediting:
     async def _keep_asking(self) -> None:
         """Ask often after the membership or the lineage changes or the run finishes, and then back off."""
         before = None
-        pause_s = _TICK_S
+        pause = GrowingPause(first_s=_TICK_S, longest_s=_ASK_EVERY_S)
         due_s = 0.0
         while True:
             await trio.sleep(_TICK_S)
@@ -208,12 +209,12 @@ class Crediting:
             )
             if now != before:
                 before = now
-                pause_s = _TICK_S
+                pause.reset()
                 due_s = 0.0
             if progress.step is not None and trio.current_time() >= due_s:
                 await ask_members(self._participation)
-                pause_s = min(_ASK_EVERY_S, 2 * pause_s)
-                due_s = trio.current_time() + pause_s
+                pause.double()
+                due_s = trio.current_time() + pause.seconds
 
 
 async def ask_members(participation: Participation) -> None:

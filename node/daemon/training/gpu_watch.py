@@ -28,6 +28,7 @@ from murmura.protocols.status.services import GpuSection
 from murmura.swarm.runtime.hosting import device
 from murmura.swarm.runtime.hosting.device_names import MPS, device_names
 from murmura.swarm.runtime.hosting.errors import DeviceError
+from murmura.swarm.runtime.waiting import GrowingPause
 
 log = logging.getLogger(__name__)
 
@@ -120,12 +121,12 @@ class GpuWatch:
     async def _until_free(self) -> str:
         """Return a reason to restart."""
         self._machine.lifecycle.needs_state(self._run.mode, "waiting for free GPU memory")
-        pause_s = _FIRST_RETEST_S
+        pause = GrowingPause(first_s=_FIRST_RETEST_S, longest_s=_RETEST_S)
         while True:
-            await trio.sleep(pause_s)
+            await trio.sleep(pause.seconds)
             if await self._would_train():
                 return "the GPU has enough free memory now"
-            pause_s = min(2 * pause_s, _RETEST_S)
+            pause.double()
 
     async def _follow_choice(self) -> str:
         """Return a reason to restart."""
@@ -137,17 +138,20 @@ class GpuWatch:
 
     async def _until_usable(self) -> str:
         """Return a reason to restart once a rejected GPU works, or nothing once one is in use."""
-        pause_s = _RETEST_S
+        pause = GrowingPause(first_s=_RETEST_S, longest_s=_MISSING_RETEST_MAX_S)
         tested_s = trio.current_time()
         while device.choice.gpu is None:
             await trio.sleep(_LOOK_S)
             is_expected = self._restarts or device.choice.was_full
-            is_due = not self._wait_s and trio.current_time() > tested_s + pause_s
+            is_due = not self._wait_s and trio.current_time() > tested_s + pause.seconds
             if is_due and (is_expected or self._may_appear):
                 if await self._would_train():
                     return "the GPU works again"
                 tested_s = trio.current_time()
-                pause_s = _RETEST_S if is_expected else min(2 * pause_s, _MISSING_RETEST_MAX_S)
+                if is_expected:
+                    pause.reset()
+                else:
+                    pause.double()
         return ""
 
     async def _would_train(self) -> bool:

@@ -35,6 +35,7 @@ from murmura.node.machine.host.paths import make_private_dir
 from murmura.protocols.errors import RemoteProtocolError
 from murmura.swarm.runtime.hosting.errors import ClosedError
 from murmura.swarm.runtime.system.calls import peer_uid
+from murmura.swarm.runtime.waiting import Changes
 
 log = logging.getLogger(__name__)
 
@@ -106,7 +107,7 @@ class ControlServer:
         self._handlers = handlers
         self._connections = 0
         self._unanswered = 0
-        self._answered = trio.Event()
+        self._answered = Changes()
 
     async def answer_last(self) -> None:
         """Wait briefly for pending requests to finish."""
@@ -178,8 +179,7 @@ class ControlServer:
             await _send(stream, await self._answer(request))
         finally:
             self._unanswered -= 1
-            self._answered.set()
-            self._answered = trio.Event()
+            self._answered.notify()
         return True
 
     async def _answer(self, request: Request) -> bytes:

@@ -53,6 +53,7 @@ from murmura.protocols.wire.ports import (
     StreamHandler,
 )
 from murmura.swarm.runtime.system.readings import resident_bytes_of
+from murmura.swarm.runtime.waiting import GrowingPause
 
 log = logging.getLogger(__name__)
 
@@ -404,7 +405,7 @@ class P2pdHost:
     ) -> None:
         """Run p2pd forever. A failed first start raises; later failures are retried with backoff."""
         started = False
-        pause_s = BACKOFF_FIRST_S
+        pause = GrowingPause(first_s=BACKOFF_FIRST_S, longest_s=BACKOFF_MAX_S)
         while True:
             began_s = trio.current_time()
             try:
@@ -427,10 +428,12 @@ class P2pdHost:
                 self._restart_wanted = False
                 continue
             if trio.current_time() - began_s > STEADY_S:
-                pause_s = BACKOFF_FIRST_S
-            log.warning("p2pd ended, starting it again: pause_s=%.1f reason=%s", pause_s, reason)
-            await trio.sleep(pause_s)
-            pause_s = min(2 * pause_s, BACKOFF_MAX_S)
+                pause.reset()
+            log.warning(
+                "p2pd ended, starting it again: pause_s=%.1f reason=%s", pause.seconds, reason
+            )
+            await trio.sleep(pause.seconds)
+            pause.double()
 
     def _listen_again_if_gone(self) -> None:
         """Recreate the directory and our socket if e.g. a /tmp cleaner removed them. Raises NodeError."""
@@ -516,14 +519,14 @@ class P2pdHost:
         If p2pd stops responding or its sockets are gone, it is killed so that it restarts.
         """
         misses = 0
-        pause_s = REFRESH_FIRST_S
+        pause = GrowingPause(first_s=REFRESH_FIRST_S, longest_s=REFRESH_S)
         paths = (self._options.control_path, self._options.streams_path)
         while misses < MISSES_MAX and all(path.exists() for path in paths):
-            with trio.move_on_after(pause_s):
+            with trio.move_on_after(pause.seconds):
                 await self._look_again.wait()
                 await trio.sleep(REFRESH_PAUSE_S)
             self._look_again = trio.Event()
-            pause_s = min(2 * pause_s, REFRESH_S)
+            pause.double()
             try:
                 await self._refresh_addresses()
                 self._known.saw_connected(await self._client.list_peers())

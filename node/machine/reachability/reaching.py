@@ -26,6 +26,7 @@ from murmura.protocols.network.reach import (
 )
 from murmura.protocols.status.services import ServiceSection
 from murmura.swarm.runtime.calls import CALL_FAILURES, Caller, Incoming, Refusal
+from murmura.swarm.runtime.waiting import GrowingPause
 
 ASK_FIRST_S: Final = 1.0
 """Delay of the first check; it then doubles. Best before training, as p2pd may have to restart."""
@@ -55,11 +56,11 @@ class Reaching:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Request dial-backs periodically until cancelled."""
         task_status.started()
-        pause_s = ASK_FIRST_S
+        pause = GrowingPause(first_s=ASK_FIRST_S, longest_s=ASK_EVERY_S)
         while True:
-            await trio.sleep(pause_s * self._machine.rng.uniform(0.8, 1.2))
+            await trio.sleep(pause.seconds * self._machine.rng.uniform(0.8, 1.2))
             await self.ask_members()
-            pause_s = min(2 * pause_s, ASK_EVERY_S)
+            pause.double()
 
     async def ask_members(self) -> None:
         """Ask some directly connected members. Without a response, nothing changes."""

@@ -14,6 +14,7 @@ from murmura.node.stored.run.siblings import node_folders
 from murmura.swarm.inputs.data.shards import cache
 from murmura.swarm.inputs.model_files.cache_folder import QUANTIZED, clear_cache
 from murmura.swarm.runtime.state.files import is_disk_full
+from murmura.swarm.runtime.waiting import GrowingPause
 
 log = logging.getLogger(__name__)
 
@@ -58,7 +59,7 @@ class Room:
 
     async def wait_to_write(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Like `write`, but wait for as long as the disk is full."""
-        pause_s = _POLL_S
+        pause = GrowingPause(first_s=_POLL_S, longest_s=_RETRY_MAX_S)
         try:
             while True:
                 try:
@@ -69,7 +70,7 @@ class Room:
                     if not self.problem:
                         log.error("waiting for disk space: %s", error)
                     self.problem = f"waiting for disk space: {error}"
-                pause_s = await self._wait(pause_s)
+                await self._wait(pause)
         finally:
             self.problem = ""
 
@@ -79,18 +80,19 @@ class Room:
 
     async def retry(self, attempt: Callable[[], Awaitable[bool]]) -> None:
         """Repeat an attempt that has just failed, until it returns True."""
-        pause_s = await self._wait(_POLL_S)
+        pause = GrowingPause(first_s=_POLL_S, longest_s=_RETRY_MAX_S)
+        await self._wait(pause)
         while not await attempt():
-            pause_s = await self._wait(pause_s)
+            await self._wait(pause)
 
-    async def _wait(self, pause_s: float) -> float:
-        """Wait that long, or until space is freed. Return the next, longer pause."""
+    async def _wait(self, pause: GrowingPause) -> None:
+        """Wait for the pause, or until space is freed. The next pause is longer."""
         free = before = await trio.to_thread.run_sync(self._free_bytes)
-        with trio.move_on_after(pause_s):
+        with trio.move_on_after(pause.seconds):
             while free < before + _GROWTH_BYTES:
                 await trio.sleep(_POLL_S)
                 free = await trio.to_thread.run_sync(self._free_bytes)
-        return min(_RETRY_MAX_S, 2 * pause_s)
+        pause.double()
 
     async def _evict_all(self) -> bool:
         return await trio.to_thread.run_sync(self._delete, ())

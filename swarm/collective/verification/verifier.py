@@ -58,6 +58,7 @@ from murmura.swarm.runtime.calls import CALL_FAILURES, Answer, Caller, Incoming,
 from murmura.swarm.runtime.calls.endpoints import Endpoint
 from murmura.swarm.runtime.driver import Driver
 from murmura.swarm.runtime.hosting.compute import ComputeThread
+from murmura.swarm.runtime.waiting import Changes
 
 log = logging.getLogger(__name__)
 
@@ -123,7 +124,7 @@ class Verifier:
         self._is_last = is_last
         self._round_id = b""
         self._kept: dict[bytes, Kept] = {}
-        self._begun = trio.Event()
+        self._begun = Changes()
         self._nursery: trio.Nursery | None = None
         self._driver: Driver[AuditEvent] = Driver(
             handle=self._dispatch, wake_at_s=lambda: self.core.wake_at_s
@@ -178,8 +179,7 @@ class Verifier:
         await self._note(place_of(exchange.round_id, exchange.exchange))
         kept = self._sign(exchange, owned, b"".join(hashes), vector)
         self._kept[kept.own.commitment.place] = kept
-        self._begun.set()
-        self._begun = trio.Event()
+        self._begun.notify()
         deadline_s = _COMMIT_SHARE * exchange.deadline_s
         with trio.move_on_after(deadline_s):
             async with trio.open_nursery() as nursery:

@@ -48,6 +48,7 @@ from murmura.swarm.pipeline.stage.state import StageState
 from murmura.swarm.pipeline.transfer.rpcs import COPIES
 from murmura.swarm.runtime.calls import CALL_FAILURES, Answer, Incoming, Refusal
 from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.waiting import Changes
 
 log = logging.getLogger(__name__)
 
@@ -104,7 +105,7 @@ class Copying:
         self._weights = BaseWeights(context, ended=peer.state.report_serving)
         self._nursery: trio.Nursery | None = None
         self._copied: trio.Event | None = None
-        self._changed = trio.Event()
+        self._changed = Changes()
         self._retried_with: tuple[int, frozenset[Copy]] | None = None
 
     async def run(self) -> None:
@@ -211,8 +212,7 @@ class Copying:
                     await trio.sleep(_LOOK_S)
             finally:
                 self.core = None
-                self._changed.set()
-                self._changed = trio.Event()
+                self._changed.notify()
 
     def _situation(self) -> Situation | None:
         ledger = self._peer.ledger
@@ -263,8 +263,7 @@ class Copying:
                         self._nursery.start_soon(trio.to_thread.run_sync, delete, stored.checkpoint)
                 case _:
                     assert_never(effect)
-        self._changed.set()
-        self._changed = trio.Event()
+        self._changed.notify()
 
     # --- writing, downloading and serving ---
 

@@ -43,6 +43,7 @@ from murmura.swarm.runtime.calls import (
 from murmura.swarm.runtime.calls.rpc import Response, Rpc
 from murmura.swarm.runtime.hosting.compute import ComputeThread
 from murmura.swarm.runtime.tensors.wire import bytes_of, spec_of, tensor_untrusted, to_wire
+from murmura.swarm.runtime.waiting import Changes
 
 T = TypeVar("T")
 OnContribution: TypeAlias = Callable[[PeerID, Tensor, int], None]
@@ -128,7 +129,7 @@ class Reduction:
         self._wait_s = wait_s
         self._exchange: _Exchange | None = None
         self._decided = -1
-        self._changed = trio.Event()
+        self._changed = Changes()
         self.bytes_received = 0
         self.progress_bytes = 0
         """The bytes received or hashed for the next record."""
@@ -141,7 +142,7 @@ class Reduction:
         self._decided = max(self._decided, index)
         self._exchange = None
         self.progress_bytes = 0
-        self._wake()
+        self._changed.notify()
 
     async def reduce(
         self, asked: StartReduce, gradient: Tensor, note: OnContribution = lambda *_: None
@@ -160,7 +161,7 @@ class Reduction:
         summed = own if is_sum else own.new_empty(own.shape)
         self._exchange = exchange = _Exchange(asked, gradient, parts, summed)
         exchange.ready = own.numel() if is_sum else 0
-        self._wake()
+        self._changed.notify()
         if not is_sum:
             await _windowed(partial(self._sum_chunk, exchange, mine, note), exchange.chunks(mine))
         mean = gradient.new_empty(gradient.shape)
@@ -175,10 +176,6 @@ class Reduction:
         await _together(pull_part, [part for part in range(len(parts)) if part != mine])
         await self._codec.run_own(self._divide, summed, mean[parts[mine]])
         return ReducedGradient(asked.index, asked.ballot, mean, *await self._hash_and_norm(mean))
-
-    def _wake(self) -> None:
-        self._changed.set()
-        self._changed = trio.Event()
 
     async def _sum_chunk(
         self, exchange: _Exchange, mine: int, note: OnContribution, chunk: slice
@@ -198,7 +195,7 @@ class Reduction:
         await _together(pull, others)
         await self._codec.run_own(add)
         exchange.note_summed(chunk)
-        self._wake()
+        self._changed.notify()
 
     def _divide(self, total: Tensor, mean: Tensor) -> None:
         torch.div(total, self._microbatches, out=mean)

@@ -64,6 +64,7 @@ from murmura.swarm.runtime.hosting.errors import (
     WrongStepError,
 )
 from murmura.swarm.runtime.tensors.wire import to_wire
+from murmura.swarm.runtime.waiting import Changes
 
 log = logging.getLogger(__name__)
 
@@ -128,7 +129,7 @@ class StageHost(TallyHost):
         self.diverged = ""
         """What overflowed in this step, or an empty string."""
         self._losses: dict[int, float] = {}
-        self._step_opened = trio.Event()
+        self._step_opened = Changes()
         self._open_step = 0
         self._discarding = 0
 
@@ -152,8 +153,7 @@ class StageHost(TallyHost):
         self._open_step = step
         self.diverged = ""
         self.trainers.clear()
-        self._step_opened.set()
-        self._step_opened = trio.Event()
+        self._step_opened.notify()
 
     def begin_discard(self) -> None:
         """Stop counting until `discard` has reset the gradient, since anything counted earlier would be lost."""

@@ -76,6 +76,7 @@ from murmura.swarm.runtime.driver import Driver
 from murmura.swarm.runtime.hosting import spool
 from murmura.swarm.runtime.hosting.compute import ComputeThread
 from murmura.swarm.runtime.hosting.finite import is_finite
+from murmura.swarm.runtime.waiting import Changes
 
 log = logging.getLogger(__name__)
 
@@ -258,7 +259,7 @@ class Averager:
         self._held: dict[bytes, _Held] = {}
         self._last: dict[str, Averaged] = {}
         """By key: the last round's result, without its tensors."""
-        self._changed = trio.Event()
+        self._changed = Changes()
         self._bandwidth = bandwidth
         self._speeds: dict[str, float] = {}
         """By key: the latest `Upload.speed`."""
@@ -520,14 +521,14 @@ class Averager:
         )
         self._start(effect, self._exchange, exchange)
         held.exchange = exchange
-        self._wake()
+        self._changed.notify()
 
     def _resume(self, effect: ResumeExchange) -> None:
         exchange = self._held[effect.round_id].exchange
         assert exchange is not None
         self._start(exchange.effect, self._exchange, exchange)
         exchange.resume(effect, self._wanted[effect.key].vector, self._inputs(effect))
-        self._wake()
+        self._changed.notify()
 
     async def _exchange(self, held: _Held, exchange: Exchange) -> None:
         effect = exchange.effect
@@ -633,17 +634,13 @@ class Averager:
             if (held.key, held.version) == (key, version):
                 self._stop(held)
                 held.given_up = True
-        self._wake()
+        self._changed.notify()
 
     def _forget(self, round_id: bytes) -> None:
         held = self._held.pop(round_id, None)
         if held is not None:
             self._stop(held)
             held.forgotten.set()
-
-    def _wake(self) -> None:
-        self._changed.set()
-        self._changed = trio.Event()
 
     # --- requests from members ---
 

@@ -48,6 +48,7 @@ from murmura.swarm.runtime.calls import CALL_FAILURES, CallError, Refusal
 from murmura.swarm.runtime.calls.channel import recycle
 from murmura.swarm.runtime.hosting import spool
 from murmura.swarm.runtime.tensors.wire import bytes_of
+from murmura.swarm.runtime.waiting import GrowingPause
 
 log = logging.getLogger(__name__)
 
@@ -443,7 +444,7 @@ class Exchange:
     async def _ask(
         self, peer: PeerID, call: ChunkCall, encoded: Chunk, into: Sequence[memoryview]
     ) -> tuple[Any, Chunk]:
-        pause_s = 0.05
+        pause = GrowingPause(first_s=0.05, longest_s=_BUSY_S)
         while True:
             try:
                 answer = await AVERAGING.exchange(
@@ -462,8 +463,8 @@ class Exchange:
                     await trio.sleep_forever()
                 if error.code != "busy":
                     raise ExchangeFailedError(peer, str(error)) from error
-                await trio.sleep(pause_s)
-                pause_s = min(2 * pause_s, _BUSY_S)  # each retry sends the chunk again
+                await trio.sleep(pause.seconds)
+                pause.double()  # each retry sends the chunk again
                 continue
             except CALL_FAILURES as error:
                 raise ExchangeFailedError(peer, str(error)) from error

@@ -26,6 +26,7 @@ from murmura.swarm.inputs.data.shards.order import Block
 from murmura.swarm.inputs.data.shards.packing import Tokens
 from murmura.swarm.inputs.data.shards.store import UnavailableError, UnreadableShardError
 from murmura.swarm.inputs.data.shards.text import ShardedText
+from murmura.swarm.runtime.waiting import Changes
 
 log = logging.getLogger(__name__)
 
@@ -57,11 +58,11 @@ class Feed:
         self._end = 0
         self._served: Sequence[int] = ()
         """The positions that were last made ready, whose blocks are `_needed`."""
-        self._changed = trio.Event()
+        self._changed = Changes()
         self._lacking: frozenset[int] = frozenset()
         """The shards that the latest wait began without."""
-        self._redirected = trio.Event()
-        """Set when those change, so that the pause after a failure delays no other shard."""
+        self._redirected = Changes()
+        """Notified when those change, so that the pause after a failure delays no other shard."""
         self._fetching = trio.Lock()
         self._from_members: FromMembers | None = None
         self._problems: dict[str, str] = {}
@@ -106,8 +107,7 @@ class Feed:
         lacking = frozenset(b.shard for b in blocks if not (b in text or text.store.has(b.shard)))
         if lacking != self._lacking:
             self._lacking = lacking
-            self._redirected.set()
-            self._redirected = trio.Event()
+            self._redirected.notify()
         self._want()
         try:
             while not all(block in text for block in blocks):
@@ -201,7 +201,7 @@ class Feed:
             while opening.missing:
                 await self.retrying("shard", partial(self._advance, opening))
             self._text = text
-            self._notify()
+            self._changed.notify()
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._tokenize, text)
                 await self._download(text)
@@ -219,13 +219,13 @@ class Feed:
         """Let `opened` fail with the current problem."""
         self._failure = DataError("; ".join(self.problems))
         self._problems.clear()
-        self._notify()
+        self._changed.notify()
 
     async def retrying(self, topic: str, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat an attempt until it raises no DataError, which is a problem meanwhile."""
         pause_s = _RETRY_S
         while True:
-            redirected = self._redirected
+            redirected = self._redirected.upcoming()
             try:
                 result = await attempt()
             except DataError as error:
@@ -246,11 +246,7 @@ class Feed:
     def _want(self) -> None:
         assert self._text is not None
         self._text.wanted = frozenset(self._wanted)
-        self._notify()
-
-    def _notify(self) -> None:
-        self._changed.set()
-        self._changed = trio.Event()
+        self._changed.notify()
 
     async def _advance(self, opening: Opening) -> None:
         with suppress(UnreadableShardError):  # `advance` passes over it
@@ -310,9 +306,9 @@ class Feed:
     async def _keep_working(self, topic: str, work: Callable[[], Awaitable[bool]]) -> None:
         """`work` chooses its task again on each attempt, and returns False if there is none."""
         while True:
-            changed = self._changed
+            changed = self._changed.upcoming()
             if await self.retrying(topic, work):
-                self._notify()
+                self._changed.notify()
             else:
                 await changed.wait()
 
