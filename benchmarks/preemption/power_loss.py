@@ -77,7 +77,7 @@ def power_loss(folder: Path, rng: random.Random, say: Callable[[str], None]) -> 
         fleet.wait_step_everywhere(_STEPS)
         model = folder / "power.safetensors"
         live_model(next(iter(fleet.nodes.values())), model)
-    against = compare(run_file, model, folder / "reference.log", on_step=lambda step, loss: None)
+    against = compare(run_file, model)
     ratio = against.final_loss / against.reference_loss
     say(f"held-out loss {against.final_loss:.6f}, unbroken {against.reference_loss:.6f}")
     # The loss that came nearest to what it may lose, so that the two figures belong together.

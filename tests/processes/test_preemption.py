@@ -163,8 +163,7 @@ def check_end(fleet: Fleet, folder: Path) -> None:
         swarm.wait(functools.partial(have_reached, swarm, goal))
     model = folder / "model.safetensors"
     assert swarm.living()[-1].command("export", str(model)).returncode == 0
-    run, log = swarm.run_file, folder / "reference.log"
-    compared = compare(run, model, log, on_step=lambda step, loss: None)
+    compared = compare(swarm.run_file, model)
     assert compared.trained_on == {s: list(range(MICROBATCHES)) for s in range(1, STEPS + 1)}
     journals = [swarm.records(node) for node in swarm.nodes.values()]
     accounts = audit(journals, stages=STAGES, expected=compared.trained_on)

@@ -5,8 +5,8 @@ runner              plays any scenario
 scenarios/          one per mode: its run, faults, baseline and bounds
 story               starts, kills and joins that scenarios share
 cluster             a snapshot of all nodes
-comparison_process  a subprocess that trains and evaluates the baseline
-baseline            what those subprocesses share
+comparison_process  the subprocess that runs a scenario's baseline
+baseline            what the baselines share
 watching            starts and polls nodes, and waits for observable conditions
 screen              progress output for a terminal or a log
 """

@@ -1,4 +1,4 @@
-"""The steps that baselines share. Only their subprocesses import this module, as it needs torch."""
+"""The steps that baselines share. Only their subprocess imports this module, as it needs torch."""
 
 from __future__ import annotations
 

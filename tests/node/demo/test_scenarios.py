@@ -31,8 +31,8 @@ def test_the_result_is_that_of_the_disturbed_swarm(
         cluster = swarm.view.cluster(nodes)
         return runner.Outcome(cluster=cluster, models=[model], training_s=1, failures=[swarm.name])
 
-    def compared(name, arguments, folder, screen):
-        losses = [float(model.read_text()) for model in arguments[-2:]]
+    def compared(name, run_file, models, screen, **options):
+        losses = [float(model.read_text()) for model in models]
         return {"losses": losses, "loss": 3.0, "by_rate": [[2.0, 3.0]]}
 
     monkeypatch.setattr(runner, "train", train)

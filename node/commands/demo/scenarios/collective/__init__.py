@@ -5,9 +5,8 @@
 | plan | the run and its fault schedule |
 | cluster | node snapshots |
 | scenario | the main scenario |
-| reference_process | the single-process baseline on the same tokens |
+| baseline | validates models, and trains one process on as many tokens |
 | figures | the metrics and their bounds |
 | attacked | a variant with eight peers in a verified run, some of them Byzantine |
 | attacker | a Byzantine node |
-| tested_process | computes the validation loss of models |
 """

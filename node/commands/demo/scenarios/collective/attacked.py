@@ -26,7 +26,6 @@ STEPS: Final = 480
 """Steps per peer: sixty rounds. A peer that attacks from the start is caught in the first few."""
 LOSS_RATIO_MAX: Final = 1.03
 SECONDS_MAX: Final = 300.0
-_TESTED: Final = "murmura.node.commands.demo.scenarios.collective.tested_process"
 _ATTACKER: Final = (
     sys.executable,
     "-P",
@@ -97,8 +96,8 @@ class AttackDemo(Scenario[CollectiveCluster, dict[str, Any], AttackedCollectiveF
         self.screen.say(f"banned: {counts} by the honest peers")
 
     def baseline(self, outcomes: Sequence[Outcome[CollectiveCluster]]) -> dict[str, Any]:
-        models = (outcome.models[0] for outcome in outcomes)
-        return compared(_TESTED, [self.run_file, *models], self.folder, self.screen)
+        models = [outcome.models[0] for outcome in outcomes]
+        return compared("collective.baseline:validate", self.run_file, models, self.screen)
 
     def figures(
         self, outcomes: Sequence[Outcome[CollectiveCluster]], baseline: dict[str, Any]

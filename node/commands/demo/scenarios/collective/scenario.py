@@ -21,7 +21,6 @@ from murmura.node.commands.demo.screen import Screen
 from murmura.node.commands.demo.story import join_late, kill_last, start_nodes, until_all_train
 from murmura.node.commands.demo.watching import Watch
 
-REFERENCE: Final = "murmura.node.commands.demo.scenarios.collective.reference_process"
 _LATE: Final = f"n{PEERS + 1}"
 
 
@@ -49,7 +48,9 @@ class CollectiveDemo(Scenario[CollectiveCluster, dict[str, Any], CollectiveFigur
         self.screen.say(f"training: {PEERS} peers average every 30 steps, half the model at a time")
 
     def baseline(self, outcomes: Sequence[Outcome[CollectiveCluster]]) -> dict[str, Any]:
-        return compared(REFERENCE, [self.run_file, *outcomes[0].models], self.folder, self.screen)
+        return compared(
+            "collective.baseline:compare", self.run_file, outcomes[0].models, self.screen
+        )
 
     def figures(
         self, outcomes: Sequence[Outcome[CollectiveCluster]], baseline: dict[str, Any]

@@ -21,7 +21,6 @@ from murmura.node.errors import NodeError
 
 LOOKS: Final = 5
 """Samples of the mean accuracy, evenly spaced over the batches."""
-REFERENCE: Final = "murmura.node.commands.demo.scenarios.gossip.reference_process"
 _LATE: Final = f"n{PEERS + 1}"
 
 
@@ -65,8 +64,9 @@ class GossipDemo(Scenario[GossipCluster, dict[str, Any], GossipFigures]):
             self.course.append((cluster.mean_step, accuracy))
 
     def baseline(self, outcomes: Sequence[Outcome[GossipCluster]]) -> dict[str, Any]:
-        arguments = (self.run_file, self.kill.step, self.join.step, *outcomes[0].models)
-        return compared(REFERENCE, arguments, self.folder, self.screen)
+        steps = {"kill_at": self.kill.step, "join_at": self.join.step}
+        models = outcomes[0].models
+        return compared("gossip.baseline:compare", self.run_file, models, self.screen, **steps)
 
     def figures(
         self, outcomes: Sequence[Outcome[GossipCluster]], baseline: dict[str, Any]

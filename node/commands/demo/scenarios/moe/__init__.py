@@ -3,6 +3,6 @@
 scenario            the scenario, from the run file to the verdict
 plan                the run and its fault schedule
 cluster             node snapshots
-reference_process   validates the swarm's models, and trains a baseline on the same samples
+baseline            validates the swarm's models, and trains a baseline on the same samples
 figures             the metrics, their bounds, and a message for each violation
 """

@@ -22,7 +22,6 @@ from murmura.node.machine.host.paths import Paths
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec
 
-REFERENCE: Final = "murmura.node.commands.demo.scenarios.moe.reference_process"
 _CALM: Final = "calm"
 _DISTURBED: Final = "kill"
 _LATE: Final = f"n{NODES + 1}"
@@ -79,9 +78,9 @@ class MoeDemo(Scenario[MoeCluster, dict[str, Any], MoeFigures]):
 
     def baseline(self, outcomes: Sequence[Outcome[MoeCluster]]) -> dict[str, Any]:
         calm, disturbed = outcomes
-        peers = ",".join(snapshot.peer_id for snapshot in calm.cluster.up)
-        arguments = (self.run_file, peers, *calm.models, *disturbed.models)
-        return compared(REFERENCE, arguments, self.folder, self.screen)
+        peers = [snapshot.peer_id for snapshot in calm.cluster.up]
+        models = (*calm.models, *disturbed.models)
+        return compared("moe.baseline:compare", self.run_file, models, self.screen, peers=peers)
 
     def figures(
         self, outcomes: Sequence[Outcome[MoeCluster]], baseline: dict[str, Any]

@@ -6,7 +6,7 @@ plan            the run and its fault schedule
 cluster         node snapshots
 faults          kill the leader while it holds work, kill a trainer, add a node late
 accounts        audits which node counted each microbatch, from the journals of decided records
-comparison      compares with the same run in one process (reference_process)
+comparison      compares with the same run in one process (baseline)
 figures         the metrics, their bounds, and a message for each violation
 attacked        a variant: a Byzantine node (attacker) is evicted from the run
 power_loss      a variant: all nodes lose power at once

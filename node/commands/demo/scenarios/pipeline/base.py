@@ -74,17 +74,7 @@ class PipelineScenario(Scenario[PipelineCluster, Baseline, FiguresT]):
         return all((snapshot.step or 0) >= self.steps for snapshot in cluster.hosting)
 
     def baseline(self, outcomes: Sequence[Outcome[PipelineCluster]]) -> Baseline:
-        self.screen.say(
-            "comparing: the same model on the same batches, in one process on all cores"
-        )
-        comparison = compare(
-            self.run_file,
-            outcomes[0].models[0],
-            self.folder / "reference.log",
-            on_step=lambda step, loss: self.screen.progress(
-                f"one process: step {step}/{self.steps}, loss {loss:.3f}"
-            ),
-        )
+        comparison = compare(self.run_file, outcomes[0].models[0], self.screen)
         journals = self.journals()
         accounts = audit(journals, stages=STAGES, expected=comparison.trained_on)
         return Baseline(comparison, accounts, merge_journals(journals)[0])

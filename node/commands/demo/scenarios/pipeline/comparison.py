@@ -1,24 +1,12 @@
-"""Compares the swarm's model with the same run trained in one process.
-
-`reference_process` does the computation in a subprocess, so this module imports no torch.
-"""
+"""Compares the swarm's model with the same run trained in one process. Imports no torch."""
 
 from __future__ import annotations
 
-import sys
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
 
-from murmura.node.commands.demo.comparison_process import messages_of
-
-_COMMAND: Final = (
-    sys.executable,
-    "-P",
-    "-m",
-    "murmura.node.commands.demo.scenarios.pipeline.reference_process",
-)
+from murmura.node.commands.demo.comparison_process import compared
+from murmura.node.commands.demo.screen import Screen
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,22 +31,8 @@ class Comparison:
         return abs(self.final_loss - self.reference_loss) / self.reference_loss
 
 
-def compare(
-    run_file: Path, model: Path, log: Path, *, on_step: Callable[[int, float], None]
-) -> Comparison:
-    """Train the run in one process on all cores, and compare the exported model with the outcome.
-
-    Args:
-      log: takes what the process writes on stderr.
-      on_step: called with the steps done and the last training loss.
-    Raises:
-      NodeError: the process failed.
-    """
-    result: dict[str, Any] = {}
-    for message in messages_of([*_COMMAND, str(run_file), str(model)], log):
-        if "step" in message:
-            on_step(message["step"], message["loss"])
-        else:
-            result = message
+def compare(run_file: Path, model: Path, screen: Screen | None = None) -> Comparison:
+    """Train the run on all cores, and compare the exported model with the outcome. Raises NodeError."""
+    result = compared("pipeline.baseline:compare", run_file, [model], screen)
     trained_on = {int(step): ids for step, ids in result.pop("trained_on").items()}
     return Comparison(trained_on=trained_on, **result)

@@ -1,20 +1,15 @@
-"""The baseline: `python -m murmura.node.commands.demo.scenarios.pipeline.reference_process RUN MODEL`.
-
-Trains in one process, printing {"step", "loss"} as JSON lines, then the comparison with MODEL.
-"""
+"""The baseline: the same run in one process."""
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import Any, Final
 
 import torch
 
-from murmura.node.commands.demo.comparison_process import tell
-from murmura.node.stored.run_file.reading import read_run_file
+from murmura.node.commands.demo.comparison_process import tell_doing, tell_progress
 from murmura.protocols.pipeline.settings import pipeline_of
-from murmura.protocols.run import TextSpec
+from murmura.protocols.run import RunSpec, TextSpec
 from murmura.swarm.inputs.data.legacy.sampler import Dataset
 from murmura.swarm.inputs.data.legacy.text import read_run_text
 from murmura.swarm.inputs.data.sequences import TokenBatch
@@ -41,15 +36,17 @@ class WitnessedDataset(Dataset):
         return super().training_batch(step, index)
 
 
-def main(run_file: Path, model_file: Path) -> None:
-    """Print progress and the comparison."""
+def compare(run: RunSpec, models: list[Path]) -> dict[str, Any]:
+    """Return the fields of a `Comparison`."""
+
+    def on_step(step: int, loss: float) -> None:
+        tell_progress(f"one process: step {step}/{run.training.steps}, loss {loss:.3f}")
+
     torch.set_num_threads(usable_cores())
-    run = read_run_file(run_file)
+    tell_doing("the same model on the same batches, in one process on all cores")
     dataset = dataset_of(read_run_text(run.data.require(TextSpec)).data, run, WitnessedDataset)
-    reference = train_reference(
-        run, dataset, on_step=lambda step, loss: tell({"step": step, "loss": loss})
-    )
-    _, module = load_model(model_file)
+    reference = train_reference(run, dataset, on_step=on_step)
+    _, module = load_model(models[0])
     found = dict(module.named_parameters())
     text = sample(
         module,
@@ -59,19 +56,13 @@ def main(run_file: Path, model_file: Path) -> None:
         context=pipeline_of(run).model.context,
         temperature=_TEMPERATURE,
     )
-    tell(
-        {
-            "initial_loss": reference.held_out[0],
-            "final_loss": held_out_loss(module, run, dataset),
-            "reference_loss": reference.held_out[pipeline_of(run).steps],
-            "parameter_difference": parameter_difference(found, reference.parameters),
-            "reference_tokens_per_second": reference.tokens_per_second,
-            "parameters": sum(tensor.numel() for tensor in reference.parameters.values()),
-            "trained_on": dataset.drawn,
-            "sample": text.decode("utf-8", "replace"),
-        }
-    )
-
-
-if __name__ == "__main__":
-    main(Path(sys.argv[1]), Path(sys.argv[2]))
+    return {
+        "initial_loss": reference.held_out[0],
+        "final_loss": held_out_loss(module, run, dataset),
+        "reference_loss": reference.held_out[pipeline_of(run).steps],
+        "parameter_difference": parameter_difference(found, reference.parameters),
+        "reference_tokens_per_second": reference.tokens_per_second,
+        "parameters": sum(tensor.numel() for tensor in reference.parameters.values()),
+        "trained_on": dataset.drawn,
+        "sample": text.decode("utf-8", "replace"),
+    }

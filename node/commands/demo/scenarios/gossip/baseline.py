@@ -1,23 +1,18 @@
-"""Baselines: `python -m murmura.node.commands.demo.scenarios.gossip.reference_process RUN KILL_AT JOIN_AT MODEL...`.
-
-Prints one JSON object per line: {"doing"} while it works, then the comparison.
-"""
+"""The baselines: one model on all data, one on each shard, and the swarm without correction."""
 
 from __future__ import annotations
 
 import dataclasses
 import statistics
-import sys
 from pathlib import Path
 from typing import Any, Final, cast
 
 import torch
 
 from murmura.node.commands.demo.baseline import exported_module, trained_alone, with_training
-from murmura.node.commands.demo.comparison_process import tell
+from murmura.node.commands.demo.comparison_process import tell_doing
 from murmura.node.commands.demo.scenarios.gossip.plan import PEERS, TARGET
 from murmura.node.commands.demo.scenarios.gossip.simulated import Events, SimulatedSwarm
-from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.gossip.settings import GossipSpec
 from murmura.protocols.run import RunSpec
 from murmura.swarm.training.learner.task import ClassificationTask, ShuffledBatches, open_task
@@ -32,29 +27,25 @@ PLAIN: Final = {"correct": False, "clip": False, "variance_factor": 0.0, "own_sh
 """Plain gossip averaging, the paper's baseline: no correction, refusals or clipping."""
 
 
-def main(run_file: Path, events: Events, models: list[Path]) -> None:
-    """Print progress and the comparison."""
+def compare(run: RunSpec, models: list[Path], *, kill_at: int, join_at: int) -> dict[str, Any]:
     torch.set_num_threads(1)
-    run = read_run_file(run_file)
     task = cast("ClassificationTask", open_task(run))
-    tell({"doing": "testing the models of the swarm"})
+    tell_doing("testing the models of the swarm")
     found = [task.evaluate(exported_module(run, task, model)).accuracy or 0.0 for model in models]
-    tell({"doing": "training on all data in one process"})
+    tell_doing("training on all data in one process")
     reference = [_train(run, task, part=None, salt=bytes([n])) for n in range(REFERENCE_RUNS)]
-    tell({"doing": "training on each partition alone"})
+    tell_doing("training on each partition alone")
     alone = [_train(run, task, part=part, salt=b"alone") for part in range(task.partitions)]
-    tell({"doing": "the same swarm without the correction, in virtual time"})
-    plain_at, plain_final = _plain(run, task, events)
-    tell(
-        {
-            "accuracies": found,
-            "accuracy_reference": statistics.fmean(reference),
-            "accuracy_alone_mean": statistics.fmean(alone),
-            "plain_exchanges": plain_at,
-            "plain_exchanges_cap": PLAIN_CAP * run.training.steps,
-            "plain_accuracy": plain_final,
-        }
-    )
+    tell_doing("the same swarm without the correction, in virtual time")
+    plain_at, plain_final = _plain(run, task, Events(kill_at=kill_at, join_at=join_at))
+    return {
+        "accuracies": found,
+        "accuracy_reference": statistics.fmean(reference),
+        "accuracy_alone_mean": statistics.fmean(alone),
+        "plain_exchanges": plain_at,
+        "plain_exchanges_cap": PLAIN_CAP * run.training.steps,
+        "plain_accuracy": plain_final,
+    }
 
 
 def _train(run: RunSpec, task: ClassificationTask, *, part: int | None, salt: bytes) -> float:
@@ -75,12 +66,3 @@ def _plain(run: RunSpec, task: ClassificationTask, events: Events) -> tuple[floa
     swarm = SimulatedSwarm(longer, task, spec, peers=PEERS, seed=run.seed)
     course = swarm.play(events, steps_max=PLAIN_CAP * run.training.steps)
     return course.first_at(TARGET), course.accuracy[-1]
-
-
-if __name__ == "__main__":
-    _, run_file, kill_at, join_at, *model_files = sys.argv
-    main(
-        Path(run_file),
-        Events(kill_at=int(kill_at), join_at=int(join_at)),
-        [Path(model) for model in model_files],
-    )

@@ -1,17 +1,14 @@
-"""The baseline: `python -m murmura.node.commands.demo.scenarios.moe.reference_process RUN PEERS MODEL...`.
+"""The baseline: all experts in one process, with one optimizer.
 
-Prints one JSON object per line: {"doing"} while it works, then the comparison.
-
-The baseline has all experts in one process with one optimizer. Each step combines the exact batches
-that the undisturbed swarm's trainers sampled, so it takes as many steps as each of them.
+Each step combines the exact batches that the undisturbed swarm's trainers sampled, so it takes as
+many steps as each of them.
 """
 
 from __future__ import annotations
 
 import dataclasses
-import sys
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import torch
 from torch import nn
@@ -23,8 +20,7 @@ from murmura.node.commands.demo.baseline import (
     trained_alone,
     with_training,
 )
-from murmura.node.commands.demo.comparison_process import tell
-from murmura.node.stored.run_file.reading import read_run_file
+from murmura.node.commands.demo.comparison_process import tell_doing
 from murmura.protocols.ids import PeerID
 from murmura.protocols.moe.settings import MoeSpec
 from murmura.protocols.run import ByteTransformerSpec, RunSpec
@@ -59,18 +55,17 @@ class LocalTask(TextTask):
             module.train()
 
 
-def main(run_file: Path, peers: list[PeerID], models: list[Path]) -> None:
-    """Print progress and the comparison."""
+def compare(run: RunSpec, models: list[Path], *, peers: list[str]) -> dict[str, Any]:
     torch.set_num_threads(1)  # an expert's matrices are too small for more
-    run = with_training(read_run_file(run_file), evaluation_samples=HELD_OUT)
+    run = with_training(run, evaluation_samples=HELD_OUT)
     task = LocalTask(run, open_text(run))
-    tell({"doing": "testing the models of the swarm"})
+    tell_doing("testing the models of the swarm")
     found = [task.held_out(exported_module(run, task, model)) for model in models]
     by_rate = {}
     for factor in RATES:
-        tell({"doing": f"training in one process at {factor:g} times the rate"})
-        by_rate[factor] = _train(run, task, peers, factor)
-    tell({"losses": found, "by_rate": list(by_rate.items()), "loss": min(by_rate.values())})
+        tell_doing(f"training in one process at {factor:g} times the rate")
+        by_rate[factor] = _train(run, task, list(map(PeerID.from_text, peers)), factor)
+    return {"losses": found, "by_rate": list(by_rate.items()), "loss": min(by_rate.values())}
 
 
 def _train(run: RunSpec, task: LocalTask, peers: list[PeerID], factor: float) -> float:
@@ -88,12 +83,3 @@ def _train(run: RunSpec, task: LocalTask, peers: list[PeerID], factor: float) ->
         return Batch(torch.cat([p.x for p in parts]), torch.cat([p.y for p in parts]))
 
     return task.held_out(trained_alone(faster, task, batch).hosted.module)
-
-
-if __name__ == "__main__":
-    _, run_path, names, *model_paths = sys.argv
-    main(
-        Path(run_path),
-        [PeerID.from_text(name) for name in names.split(",")],
-        [Path(path) for path in model_paths],
-    )
