@@ -1,7 +1,9 @@
 """Downloads whole files into this machine's Hub cache, for a repository that the user has named.
 
-`huggingface_hub` transfers files in parallel, but cannot be throttled. So under the operator's
-limits, files are streamed into the layout that it uses on disks without symbolic links.
+`huggingface_hub` transfers files in parallel. Under the operator's limits, files are instead
+streamed into the layout that it uses on disks without symbolic links, for two reasons. The library
+deletes an interrupted download, so each attempt would spend the traffic allowance again. And it can
+be throttled only through `set_client_factory` with Xet off, both of which affect the whole process.
 """
 
 from __future__ import annotations
@@ -20,12 +22,12 @@ from murmura.protocols.shown import shown
 from murmura.swarm.inputs.hub.client import HubClient
 from murmura.swarm.inputs.hub.errors import HubError
 from murmura.swarm.inputs.hub.repository import HubRepository
-from murmura.swarm.inputs.model_files.extra import needs_extra
+from murmura.swarm.inputs.model_files.extra import using_libraries
 from murmura.swarm.runtime.state.files import replacing, write_all
 from murmura.swarm.runtime.system.calls import flush
 
 
-@needs_extra()
+@using_libraries()
 def cache_folder() -> Path:
     from huggingface_hub import constants
 
