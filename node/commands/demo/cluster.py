@@ -1,13 +1,17 @@
 """Snapshots of the demo's nodes. Pure: plain values built from `murmura status`.
 
-This module has the fields common to all modes. Scenarios extend Snapshot and Cluster for theirs.
+This module has the fields common to all modes. Scenarios extend Snapshot and Cluster with what
+their faults and bounds need. The screen shows the status itself, as other commands do.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import Any, ClassVar, Final, Generic, Self, TypeVar
+
+from murmura.node.stored.status_view.sections import section_of
+from murmura.protocols.status.node import NodeStatus
 
 ClusterT = TypeVar("ClusterT", bound="Cluster[Any]")
 SnapshotT = TypeVar("SnapshotT", bound="Snapshot")
@@ -23,32 +27,32 @@ def told(key: str, default: Any = None) -> Any:
 class Snapshot:
     """The state of one node at one poll."""
 
-    OF_THE_LIVING: ClassVar[frozenset[str]] = frozenset()
-    """Fields that are meaningless once the node has stopped."""
-
     name: str
     role: str
+    """Its part in the scenario, such as `joins late`; empty for an ordinary node."""
     fate: str
     """`up`, `killed` or `drained`."""
     state: str = "starting"
     peer_id: str = ""
     step: int | None = told("step")
     """The optimizer steps known to this node: the run's or its own."""
-    loss: float | None = told("loss")
-    held_out_loss: float | None = told("held_out_loss")
     waiting_for: str = told("waiting_for", "")
     problem: str = told("data_problem", "")
     """Why it cannot train."""
+    status: NodeStatus | None = field(default=None, repr=False)
+    """None until the node has answered."""
 
     @classmethod
-    def of(cls, status: Mapping[str, Any], *, name: str, role: str) -> Self:
+    def of(cls, status: NodeStatus, *, name: str, role: str) -> Self:
         """Build the snapshot of a running node from its status."""
-        section: Mapping[str, Any] = status["services"].get(status["run"]["mode"] or "", {})
+        section: Mapping[str, Any] = section_of(status)
         keys = {item.name: item.metadata[_KEY] for item in fields(cls) if _KEY in item.metadata}
         found = {item: section[key] for item, key in keys.items() if section.get(key) is not None}
         state = status["life"]["state"]
         peer_id = status["node"]["peer_id"]
-        return cls(name=name, role=role, fate="up", state=state, peer_id=peer_id, **found)
+        return cls(
+            name=name, role=role, fate="up", state=state, peer_id=peer_id, status=status, **found
+        )
 
     @property
     def up(self) -> bool:
@@ -68,6 +72,7 @@ class Snapshot:
 class Cluster(Generic[SnapshotT]):
     """The snapshots of all nodes at one poll, in start order."""
 
+    SNAPSHOT: ClassVar[type[Snapshot]]
     SHARES_STEPS: ClassVar[bool] = True
     """False if each node counts its own steps."""
 
@@ -98,33 +103,16 @@ class Cluster(Generic[SnapshotT]):
         known = [snapshot for snapshot in self.up if snapshot.step is not None]
         return max(known, key=lambda snapshot: snapshot.rank, default=None)
 
+    def remarks(self) -> Sequence[str]:
+        """Return what the progress line adds to the figures of the most up-to-date node."""
+        return ()
+
     def find(self, name: str) -> SnapshotT:
         return next(snapshot for snapshot in self.snapshots if snapshot.name == name)
 
     def progress(self) -> object:
         """Return a value that changes whenever any node's state does."""
         return tuple(snapshot.signs() for snapshot in self.up)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class View(Generic[ClusterT]):
-    """How a scenario samples and displays its nodes."""
-
-    snapshot: type[Snapshot]
-    cluster: Callable[[Sequence[Any]], ClusterT]
-    headline: Callable[[ClusterT], Iterator[str]]
-    """Yields the parts of the progress line. Requires a running node that has a step."""
-    columns: Mapping[str, str]
-    """The table's columns after node, role and state: title -> snapshot `attribute:format`."""
-
-    def cells(self, snapshot: Snapshot) -> Iterator[str]:
-        """Yield a row of the table, one cell per column."""
-        for column in self.columns.values():
-            attribute, _, form = column.partition(":")
-            value = getattr(snapshot, attribute)
-            if not snapshot.up and attribute in snapshot.OF_THE_LIVING:
-                value = None
-            yield "-" if value is None else format(value, form)
 
 
 def mean(values: Iterator[float | None]) -> float | None:

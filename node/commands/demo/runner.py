@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
-from murmura.node.commands.demo.cluster import ClusterT, Snapshot, View
+from murmura.node.commands.demo.cluster import ClusterT, Snapshot
 from murmura.node.commands.demo.result import DemoFigures, Options, Result
 from murmura.node.commands.demo.screen import Screen
 from murmura.node.commands.demo.story import NODE_FLAGS, export_models
@@ -37,7 +37,7 @@ class Swarm(Generic[ClusterT]):
 
     name: str = ""
     """Its subdirectory, in a scenario with several swarms."""
-    view: View[ClusterT]
+    cluster_type: type[ClusterT]
     flags: Sequence[str] = ()
     start: Callable[[Watch[ClusterT]], object]
     """Starts the nodes, and returns once they train."""
@@ -122,7 +122,7 @@ def train(swarm: Swarm[ClusterT], folder: Path, screen: Screen) -> Outcome[Clust
     """Train a swarm to its end, and leave no node running. Raises NodeError."""
     folder /= swarm.name
     folder.mkdir(exist_ok=True)
-    with Watch(folder, screen, swarm.view, (*NODE_FLAGS, *swarm.flags)) as watch:
+    with Watch(folder, screen, swarm.cluster_type, (*NODE_FLAGS, *swarm.flags)) as watch:
         swarm.start(watch)
         began_s = time.monotonic()
         watch.on_poll = swarm.on_poll

@@ -5,23 +5,26 @@ from __future__ import annotations
 import sys
 import time
 from collections import deque
-from collections.abc import Sequence
-from typing import IO, TYPE_CHECKING, Final, Protocol
+from dataclasses import replace
+from typing import IO, TYPE_CHECKING, Any, Final, Protocol
 
-from murmura.node.commands.demo.cluster import ClusterT, View
+from murmura.node.commands.demo.cluster import Cluster, Snapshot
+from murmura.node.commands.node_table import fitted_table
+from murmura.node.stored.status_view.remote import NodeRow, own_row
+from murmura.node.stored.status_view.view import view_of
 
 if TYPE_CHECKING:
     from rich.console import Console, Group
-    from rich.table import Table
 
 LINE_EVERY_S: Final = 4.0
 _EVENTS_SHOWN: Final = 8
+_FIGURES: Final = ("step", "training loss", "validation loss", "tokens/s")
 
 
 class Screen(Protocol):
     """A progress display."""
 
-    def show(self, cluster: ClusterT, view: View[ClusterT]) -> None:
+    def show(self, cluster: Cluster[Any]) -> None:
         """Show a cluster snapshot. Called several times a second."""
         ...
 
@@ -46,11 +49,15 @@ def open_screen(*, began_s: float, stream: IO[str] | None = None) -> Screen:
     return PlainScreen(began_s, stream)
 
 
-def headline(cluster: ClusterT, view: View[ClusterT]) -> str:
+def headline(cluster: Cluster[Any]) -> str:
     """Return a one-line progress summary for any scenario."""
-    if cluster.latest is None:
+    if cluster.latest is None or cluster.latest.status is None:
         return f"starting {len(cluster.up)} nodes" if cluster.up else "all nodes have left"
-    return ", ".join(view.headline(cluster))
+    tiles = view_of(cluster.latest.status).tiles
+    figures = (
+        f"{tile.label} {tile.text}" for tile in tiles if tile.text and tile.label in _FIGURES
+    )
+    return ", ".join((*figures, *cluster.remarks(), f"{len(cluster.up)} nodes up"))
 
 
 class PlainScreen:
@@ -61,8 +68,8 @@ class PlainScreen:
         self._stream = stream
         self._line_s = 0.0
 
-    def show(self, cluster: ClusterT, view: View[ClusterT]) -> None:
-        self.progress(headline(cluster, view))
+    def show(self, cluster: Cluster[Any]) -> None:
+        self.progress(headline(cluster))
 
     def progress(self, text: str) -> None:
         now_s = time.monotonic()
@@ -85,25 +92,24 @@ class LiveScreen:
     """A headline, a table of nodes and the latest events. Imports rich lazily."""
 
     def __init__(self, began_s: float, stream: IO[str]) -> None:
-        from rich.console import Console
+        from rich.console import Console, Group
         from rich.live import Live
 
         self._began_s = began_s
         self._console: Console = Console(file=stream)
         self._events: deque[str] = deque(maxlen=_EVENTS_SHOWN)
-        self._columns: Sequence[str] = ()
-        self._rows: Sequence[Sequence[str]] = ()
+        self._table = Group()
         self._headline = ""
         self._live = Live(console=self._console, auto_refresh=False)
         self._live.start()
 
-    def show(self, cluster: ClusterT, view: View[ClusterT]) -> None:
-        self._rows = [
-            (snapshot.name, snapshot.role, snapshot.state, *view.cells(snapshot))
-            for snapshot in cluster.snapshots
-        ]
-        self._columns = ("node", "role", "state", *view.columns)
-        self.progress(headline(cluster, view))
+    def show(self, cluster: Cluster[Any]) -> None:
+        rows = [_row(snapshot) for snapshot in cluster.snapshots]
+        status = cluster.latest.status if cluster.latest else None
+        roster = view_of(status).roster if status else None
+        width, height = self._console.size
+        self._table = fitted_table(rows, {}, roster, (), width=width, height=height)
+        self.progress(headline(cluster))
 
     def progress(self, text: str) -> None:
         self._headline = text
@@ -123,20 +129,16 @@ class LiveScreen:
         elapsed_s = time.monotonic() - self._began_s
         return Group(
             Text(f"{elapsed_s:6.1f} s  {self._headline}", style="bold"),
-            self._table(),
+            self._table,
             *(Text(event) for event in self._events),
         )
 
-    def _table(self) -> Table:
-        from rich.table import Table
-        from rich.text import Text
 
-        table = Table(box=None, pad_edge=False)
-        for name in self._columns:
-            table.add_column(name, justify="left" if name in ("node", "role", "state") else "right")
-        for name, role, state, *cells in self._rows:
-            table.add_row(name, role, Text(state, style=_STYLES.get(state, "")), *cells)
-        return table
-
-
-_STYLES: Final = {"serving": "green", "killed": "red", "drained": "dim", "syncing": "yellow"}
+def _row(snapshot: Snapshot) -> NodeRow:
+    """Name a node by its part in the scenario. The table's role is the one that the run gave it."""
+    name = f"{snapshot.name} ({snapshot.role})" if snapshot.role else snapshot.name
+    if snapshot.up and snapshot.status:
+        return replace(own_row(view_of(snapshot.status)), name=name)
+    return NodeRow(
+        address="", name=name, activity=snapshot.state, has_left=snapshot.fate == "drained"
+    )

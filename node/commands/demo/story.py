@@ -17,12 +17,12 @@ START_STILL_S: Final = 90.0
 _EXPORT_S: Final = 60.0
 
 
-def start_nodes(watch: Watch[Any], run_file: Path, count: int, *flags: str, role: str) -> str:
+def start_nodes(watch: Watch[Any], run_file: Path, count: int, *flags: str) -> str:
     """Start n1 with the run and `flags`, and the others with its invite. Return the invite."""
-    watch.start("n1", "--run", str(run_file), *flags, role=role)
+    watch.start("n1", "--run", str(run_file), *flags)
     invite = watch.invite("n1")
     for index in range(2, count + 1):
-        watch.start(f"n{index}", "--join", invite, role=role)
+        watch.start(f"n{index}", "--join", invite)
     return invite
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final, Generic
 
-from murmura.node.commands.demo.cluster import ClusterT, Snapshot, View
+from murmura.node.commands.demo.cluster import ClusterT, Snapshot
 from murmura.node.commands.demo.screen import Screen
 from murmura.node.errors import NodeError
 from murmura.node.machine.control.local import ASK_S, MURMURA, LocalNode, stop_all
@@ -41,21 +41,23 @@ class Watch(Generic[ClusterT]):
 
     Args:
       folder: holds each node's state directory.
-      view: how the scenario samples its nodes.
+      cluster_type: what the scenario reads from its nodes.
       flags: passed to every node's `murmura run`.
     """
 
     def __init__(
-        self, folder: Path, screen: Screen, view: View[ClusterT], flags: Iterable[str] = ()
+        self, folder: Path, screen: Screen, cluster_type: type[ClusterT], flags: Iterable[str] = ()
     ) -> None:
         self.screen = screen
         self.on_poll: Callable[[ClusterT], object] = lambda cluster: None
-        self._view = view
+        self._cluster_type = cluster_type
         self._folder = folder
         self._flags = tuple(flags)
         self._watched: dict[str, _Watched] = {}
 
-    def start(self, name: str, *flags: str, role: str, command: Iterable[str] = ()) -> LocalNode:
+    def start(
+        self, name: str, *flags: str, role: str = "", command: Iterable[str] = ()
+    ) -> LocalNode:
         """Start or restart a node with `murmura run`, or a command with the same arguments."""
         if (before := self._watched.get(name)) is not None:
             before.node.close()
@@ -127,14 +129,14 @@ class Watch(Generic[ClusterT]):
 
     def look(self) -> ClusterT:
         """Poll and display all running nodes. Raises NodeError if one has exited unexpectedly."""
-        cluster = self._view.cluster([self._look_at(name) for name in self._watched])
+        cluster = self._cluster_type([self._look_at(name) for name in self._watched])
         self.on_poll(cluster)
-        self.screen.show(cluster, self._view)
+        self.screen.show(cluster)
         return cluster
 
     def _look_at(self, name: str) -> Snapshot:
         watched = self._watched[name]
-        kind = self._view.snapshot
+        kind = self._cluster_type.SNAPSHOT
         blank = kind(name=name, role=watched.role, fate=watched.fate)
         if watched.fate == "up":
             code = watched.node.process.poll()

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from murmura.node.stored.status_view.activity import remote_activity, role_text
 from murmura.node.stored.status_view.members import name_of
 from murmura.node.stored.status_view.roster import Roster, RosterRow, speed_text
+from murmura.node.stored.status_view.view import StatusView
 from murmura.protocols.shown import shown_all
 from murmura.protocols.status.remote import TopRow
 
@@ -45,6 +46,24 @@ def rows_of(nodes: Sequence[TopRow], roster: Roster | None = None) -> list[NodeR
         unasked = NodeRow(address=f"/p2p/{member.peer_id}", name=member.name, activity="")
         rows[member.peer_id] = _completed(rows.get(member.peer_id, unasked), member, roster.unit)
     return list(rows.values())
+
+
+def own_row(view: StatusView) -> NodeRow:
+    """Return a node's row from its own status."""
+    own_id = view.members.own_id
+    row = NodeRow(
+        address=f"/p2p/{own_id}",
+        name=view.members.name_of(own_id),
+        activity=view.activity.word,
+        responds=True,
+        has_details=True,
+        run_name=view.run_name,
+        mode=view.mode,
+        step=view.figures.step,
+        peers=view.figures.members,
+    )
+    member = next(each for each in view.roster.rows if each.peer_id == own_id)
+    return _completed(row, member, view.roster.unit)
 
 
 def _completed(row: NodeRow, member: RosterRow, unit: str) -> NodeRow:

@@ -7,7 +7,10 @@ from typing import Any
 
 import pytest
 
-from murmura.node.commands.demo.scenarios.collective.cluster import CollectiveSnapshot, view
+from murmura.node.commands.demo.scenarios.collective.cluster import (
+    CollectiveCluster,
+    CollectiveSnapshot,
+)
 from murmura.node.commands.demo.scenarios.collective.figures import CollectiveFigures, broken_bounds
 from murmura.node.commands.demo.scenarios.collective.plan import make_plan
 
@@ -53,7 +56,7 @@ def test_each_broken_bound_has_its_sentence(change: dict[str, Any], says: str) -
     assert says in sentence
 
 
-def test_a_look_takes_what_it_shows_from_the_status() -> None:
+def test_a_look_takes_what_it_needs_from_the_status() -> None:
     section = {"step": 40, "held_out_loss": 2.0, "rounds": 3, "group": 4, "finished": True}
     status = {
         "life": {"state": "serving"},
@@ -61,11 +64,9 @@ def test_a_look_takes_what_it_shows_from_the_status() -> None:
         "run": {"mode": "collective"},
         "services": {"collective": section},
     }
-    shown = view(1000)
     snapshot = CollectiveSnapshot.of(status, name="n1", role="trains")
-    assert shown.cluster([snapshot]).finished
-    assert list(shown.cells(snapshot)) == ["40", "2.000", "3", "0", "4", "0"]
-    assert "validation loss 2.000" in shown.headline(shown.cluster([snapshot]))
+    assert CollectiveCluster([snapshot]).finished
+    assert (snapshot.step, snapshot.rounds, snapshot.missed) == (40, 3, 0)
 
 
 def test_the_run_file_is_one(tmp_path: Any) -> None:

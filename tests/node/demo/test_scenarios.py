@@ -24,11 +24,11 @@ def test_the_result_is_that_of_the_disturbed_swarm(
 ):
     def train(swarm, folder, screen):
         names = ["n1", "n2", "n3", "n4", "n5", "n6", "a1"]
-        nodes = [swarm.view.snapshot(name=n, peer_id=n, role="", fate="up") for n in names]
+        nodes = [swarm.cluster_type.SNAPSHOT(name=n, peer_id=n, role="", fate="up") for n in names]
         swarm.on_done(mock.Mock(ask=lambda name, method: {"bans": [{"peer_id": "a1"}]}))
         model = folder / swarm.name
         model.write_text("2" if swarm.name == disturbed else "1")
-        cluster = swarm.view.cluster(nodes)
+        cluster = swarm.cluster_type(nodes)
         return runner.Outcome(cluster=cluster, models=[model], training_s=1, failures=[swarm.name])
 
     def compared(name, run_file, models, screen, **options):
@@ -46,7 +46,7 @@ def test_the_result_is_that_of_the_disturbed_swarm(
 def test_both_moe_swarms_have_the_same_identities_and_so_the_same_batches(tmp_path, monkeypatch):
     peers = []
 
-    def start_nodes(watch, run_file, count, *, role):
+    def start_nodes(watch, run_file, count):
         for number in range(1, count + 1):
             (state := watch.folder / f"n{number}").mkdir(exist_ok=True)
             peers.append(Identity.load_or_create(Paths(state, state).identity).peer_id)

@@ -12,7 +12,7 @@ import pytest
 from murmura.node.commands.demo import watching
 from murmura.node.commands.demo.runner import Fault, Swarm, train
 from murmura.node.commands.demo.scenarios.pipeline import faults
-from murmura.node.commands.demo.scenarios.pipeline.cluster import PipelineCluster, view
+from murmura.node.commands.demo.scenarios.pipeline.cluster import PipelineCluster
 from murmura.node.commands.demo.watching import Watch
 from murmura.node.errors import NodeError, NotRunningError
 
@@ -66,7 +66,7 @@ class Notes:
     def __init__(self) -> None:
         self.said: list[str] = []
 
-    def show(self, cluster: Any, view: Any) -> None:
+    def show(self, cluster: Any) -> None:
         pass
 
     def progress(self, text: str) -> None:
@@ -89,7 +89,7 @@ def nodes(monkeypatch: pytest.MonkeyPatch) -> dict[str, list[Any]]:
 
 
 def watch_of(nodes: dict[str, list[Any]]) -> Watch[PipelineCluster]:
-    watch = Watch(Path("unused"), Notes(), view(120))
+    watch = Watch(Path("unused"), Notes(), PipelineCluster)
     for name in nodes:
         watch.start(name, role="hosts, trains")
     return watch
@@ -160,7 +160,7 @@ def test_a_killed_node_is_not_asked_any_more_and_counts_for_nothing(
 
 def swarm_of(*faults: Fault[Any]) -> Swarm[PipelineCluster]:
     return Swarm(
-        view=view(9),
+        cluster_type=PipelineCluster,
         start=lambda watch: watch.start("n1", role="hosts, trains"),
         faults=faults,
         is_done=lambda cluster: cluster.step == 9,
@@ -186,7 +186,7 @@ def test_leaving_is_said_and_the_last_picture_shows_nodes_that_have_drained(
     monkeypatch.setattr(watching, "stop_all", lambda nodes: dict.fromkeys(nodes, 0))
     screen = Notes()
     shown: list[PipelineCluster] = []
-    monkeypatch.setattr(screen, "show", lambda cluster, view: shown.append(cluster))
+    monkeypatch.setattr(screen, "show", shown.append)
     assert train(swarm_of(), tmp_path, screen).failures == []
     assert [what.split()[0].strip(":") for what in screen.said] == [
         "exported",

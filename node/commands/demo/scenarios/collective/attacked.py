@@ -16,7 +16,7 @@ from murmura.node.commands.demo.plan import Plan, text_table, write_plan
 from murmura.node.commands.demo.result import Options, summary_text
 from murmura.node.commands.demo.runner import Outcome, Scenario, Swarm, run_scenario
 from murmura.node.commands.demo.scenarios.collective.attacker import HABITS
-from murmura.node.commands.demo.scenarios.collective.cluster import CollectiveCluster, view
+from murmura.node.commands.demo.scenarios.collective.cluster import CollectiveCluster
 from murmura.node.commands.demo.screen import Screen
 from murmura.node.commands.demo.story import START_STILL_S, start_nodes, until_all_train
 from murmura.node.commands.demo.watching import Watch
@@ -75,7 +75,7 @@ class AttackDemo(Scenario[CollectiveCluster, dict[str, Any], AttackedCollectiveF
 
         def start(watch: Watch[CollectiveCluster]) -> None:
             self.screen.say(f"start: {honest} honest peers, {attackers} Byzantine")
-            invite = start_nodes(watch, run_file, honest, role="trains")
+            invite = start_nodes(watch, run_file, honest)
             for number, habit in enumerate(islice(cycle(HABITS), attackers), 1):
                 command = (*_ATTACKER, habit)
                 watch.start(f"a{number}", "--join", invite, role=f"lies: {habit}", command=command)
@@ -83,7 +83,7 @@ class AttackDemo(Scenario[CollectiveCluster, dict[str, Any], AttackedCollectiveF
 
         return Swarm(
             name=name,
-            view=view(self.steps),
+            cluster_type=CollectiveCluster,
             start=start,
             is_done=lambda cluster: all(cluster.find(node).finished for node in self._honest),
             still_s=START_STILL_S,

@@ -13,7 +13,6 @@ from murmura.node.commands.demo.runner import Fault, Outcome, Scenario, Swarm, r
 from murmura.node.commands.demo.scenarios.collective.cluster import (
     CollectiveCluster,
     CollectiveSnapshot,
-    view,
 )
 from murmura.node.commands.demo.scenarios.collective.figures import CollectiveFigures, broken_bounds
 from murmura.node.commands.demo.scenarios.collective.plan import PEERS, STEPS, make_plan
@@ -34,7 +33,7 @@ class CollectiveDemo(Scenario[CollectiveCluster, dict[str, Any], CollectiveFigur
 
     def swarms(self) -> Iterator[Swarm[CollectiveCluster]]:
         yield Swarm(
-            view=view(self.steps),
+            cluster_type=CollectiveCluster,
             start=self._start,
             faults=(Fault(self.plan.kill_at, _kill), Fault(self.plan.join_at, _join)),
             is_done=lambda cluster: cluster.finished,
@@ -43,7 +42,7 @@ class CollectiveDemo(Scenario[CollectiveCluster, dict[str, Any], CollectiveFigur
 
     def _start(self, watch: Watch[CollectiveCluster]) -> None:
         self.screen.say(f"start: {PEERS} nodes, each with the whole model")
-        start_nodes(watch, self.run_file, PEERS, role="trains")
+        start_nodes(watch, self.run_file, PEERS)
         until_all_train(watch)
         self.screen.say(f"training: {PEERS} peers average every 30 steps, half the model at a time")
 

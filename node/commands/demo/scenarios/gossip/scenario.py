@@ -11,7 +11,7 @@ from typing import Any, Final
 from murmura.node.commands.demo.comparison_process import compared
 from murmura.node.commands.demo.result import Options, summary_text
 from murmura.node.commands.demo.runner import Fault, Outcome, Scenario, Swarm, run_scenario
-from murmura.node.commands.demo.scenarios.gossip.cluster import GossipCluster, view
+from murmura.node.commands.demo.scenarios.gossip.cluster import GossipCluster
 from murmura.node.commands.demo.scenarios.gossip.figures import GossipFigures, broken_bounds
 from murmura.node.commands.demo.scenarios.gossip.plan import PEERS, STEPS, TARGET, make_plan
 from murmura.node.commands.demo.screen import Screen
@@ -39,7 +39,7 @@ class GossipDemo(Scenario[GossipCluster, dict[str, Any], GossipFigures]):
 
     def swarms(self) -> Iterator[Swarm[GossipCluster]]:
         yield Swarm(
-            view=view(self.steps),
+            cluster_type=GossipCluster,
             start=self._start,
             faults=(self.kill, self.join),
             is_done=lambda cluster: all(snapshot.step == self.steps for snapshot in cluster.up),
@@ -51,7 +51,7 @@ class GossipDemo(Scenario[GossipCluster, dict[str, Any], GossipFigures]):
         self.screen.say(
             f"start: {PEERS} nodes, each with its own model and a partition of the data"
         )
-        start_nodes(watch, self.run_file, PEERS, role="trains")
+        start_nodes(watch, self.run_file, PEERS)
         until_all_train(watch)
         self.screen.say(f"training: {PEERS} peers, {self.plan.run.data.kind}, Dirichlet partitions")
 

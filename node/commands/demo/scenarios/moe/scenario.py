@@ -12,7 +12,7 @@ from typing import Any, Final
 from murmura.node.commands.demo.comparison_process import compared
 from murmura.node.commands.demo.result import Options, summary_text
 from murmura.node.commands.demo.runner import Fault, Outcome, Scenario, Swarm, run_scenario
-from murmura.node.commands.demo.scenarios.moe.cluster import MoeCluster, view
+from murmura.node.commands.demo.scenarios.moe.cluster import MoeCluster
 from murmura.node.commands.demo.scenarios.moe.figures import MoeFigures, broken_bounds
 from murmura.node.commands.demo.scenarios.moe.plan import NODES, STEPS, make_plan
 from murmura.node.commands.demo.screen import Screen
@@ -40,10 +40,9 @@ class MoeDemo(Scenario[MoeCluster, dict[str, Any], MoeFigures]):
         self._experts = len(list(self.plan.run.settings(MoeSpec).uids(layers)))
 
     def swarms(self) -> Iterator[Swarm[MoeCluster]]:
-        shown = view(self.steps, self._experts)
         calm = Swarm(
             name=_CALM,
-            view=shown,
+            cluster_type=MoeCluster,
             start=self._start,
             is_done=self._is_done,
             poll_every_s=_POLL_EVERY_S,
@@ -54,7 +53,7 @@ class MoeDemo(Scenario[MoeCluster, dict[str, Any], MoeFigures]):
 
     def _start(self, watch: Watch[MoeCluster]) -> None:
         self.screen.say(f"start: {NODES} nodes, {self._experts} experts between them")
-        start_nodes(watch, self.run_file, NODES, role="hosts, trains")
+        start_nodes(watch, self.run_file, NODES)
         until_all_train(watch)
         loads = ", ".join(str(snapshot.hosted) for snapshot in watch.look().up)
         self.screen.say(f"training: {NODES} nodes host {loads} experts")

@@ -65,10 +65,10 @@ class AttackDemo(PipelineScenario[AttackedPipelineFigures]):
     def _start(self, watch: Watch[PipelineCluster]) -> None:
         self.screen.say(f"start: {NODES - 1} honest nodes, and then a Byzantine one")
         # With free placement, the attacker's stage could get one honest replica, and so no majority.
-        invite = start_nodes(watch, self.run_file, 1, "--stage", "0", role="hosts, trains")
+        invite = start_nodes(watch, self.run_file, 1, "--stage", "0")
         for index in range(1, NODES - 1):
             stage = str(index % STAGES)
-            watch.start(f"n{index + 1}", "--join", invite, "--stage", stage, role="hosts, trains")
+            watch.start(f"n{index + 1}", "--join", invite, "--stage", stage)
         # Before a stage has its replicas, the leader would fill it from the attacker's stage.
         watch.until(
             lambda cluster: cluster.fewest_replicas >= REPLICAS,

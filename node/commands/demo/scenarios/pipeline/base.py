@@ -10,7 +10,7 @@ from typing import Any
 from murmura.node.commands.demo.result import Options
 from murmura.node.commands.demo.runner import Fault, FiguresT, Outcome, Scenario, Swarm
 from murmura.node.commands.demo.scenarios.pipeline.accounts import Accounts, audit, merge_journals
-from murmura.node.commands.demo.scenarios.pipeline.cluster import PipelineCluster, view
+from murmura.node.commands.demo.scenarios.pipeline.cluster import PipelineCluster
 from murmura.node.commands.demo.scenarios.pipeline.comparison import Comparison, compare
 from murmura.node.commands.demo.scenarios.pipeline.plan import REPLICAS, STAGES, STEPS, make_plan
 from murmura.node.commands.demo.screen import Screen
@@ -61,7 +61,7 @@ class PipelineScenario(Scenario[PipelineCluster, Baseline, FiguresT]):
         flags: Sequence[str] = (),
     ) -> Swarm[PipelineCluster]:
         return Swarm(
-            view=view(self.steps),
+            cluster_type=PipelineCluster,
             # Joining nodes never read a path named by a peer, so each is given the text's location.
             flags=("--data", pipeline_of(self.plan.run).data.pattern, *flags),
             start=start,

@@ -107,7 +107,8 @@ def join(watch: Watch[PipelineCluster], name: str) -> PipelineSnapshot:
 
 
 def _title(snapshot: PipelineSnapshot) -> str:
-    return f"leads, {snapshot.role}" if snapshot.leading else snapshot.role
+    role = snapshot.role or "hosts, trains"
+    return f"leads, {role}" if snapshot.leading else role
 
 
 def _counted_at(cluster: PipelineCluster, stage: int | None, step: int) -> int:

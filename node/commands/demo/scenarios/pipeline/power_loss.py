@@ -88,7 +88,7 @@ class PowerLossDemo(PipelineScenario[PowerLossFigures]):
         """Start the nodes. The first has a fixed address, so that the others find it again."""
         self.screen.say(f"start: {NODES} nodes that host and train, and write checkpoints")
         listen = ("--listen", f"/ip4/127.0.0.1/tcp/{_free_port()}")
-        invite = start_nodes(watch, self.run_file, NODES, *listen, role="hosts, trains")
+        invite = start_nodes(watch, self.run_file, NODES, *listen)
         until_staffed(watch)
         others = {f"n{number}": ("--join", invite) for number in range(2, NODES + 1)}
         self._commands = {"n1": ("--run", str(self.run_file), *listen), **others}

@@ -56,7 +56,7 @@ class PipelineDemo(PipelineScenario[PipelineFigures]):
             f"start: {_HOSTS} nodes that host and train, and {_TRAINER}, which only trains"
         )
         honest = _HOSTS - bool(self.options.plant)
-        invite = start_nodes(watch, self.run_file, honest, role="hosts, trains")
+        invite = start_nodes(watch, self.run_file, honest)
         if self.options.plant:
             watch.start(f"n{_HOSTS}", "--join", invite, role="counts one twice", command=PLANTED)
         watch.start(_TRAINER, "--join", invite, "--no-host", role="trains only")
