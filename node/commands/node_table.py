@@ -84,7 +84,7 @@ def fitted_table(
     notes = [line(_silence(view), "dim" if view.has_left else "red") for _, view in silent]
     notes += [line(problem, "yellow") for problem in problems]
     if hidden := len(nodes) - len(answered) - len(silent):
-        notes.append(line(f"{hidden} more; --once lists them", "dim"))
+        notes.append(line(f"{hidden} more; `murmura top --once` lists them", "dim"))
     notes += map(line, footer)
     return Group(line("; ".join(filter(None, title)), "bold"), table, *notes)
 

@@ -81,4 +81,4 @@ def test_the_screen_of_64_nodes_fits_and_has_those_that_need_attention() -> None
     assert own.startswith("[b]workstation-0 ")
     assert paused.split()[:2] == ["[b]workstation-50", "paused"]
     assert len(others) == 18
-    assert (silent, more) == ("peer0060 no response", "43 more; --once lists them")
+    assert (silent, more) == ("peer0060 no response", "43 more; `murmura top --once` lists them")
