@@ -102,7 +102,8 @@ class Job:
         """Tell whether the run in this directory has finished, and its result is at `export`."""
         if self.export is None or (step := exported_step(self.export, run)) is None:
             return False
-        if run.has_conversations and (folder / FOLDER).is_dir() and not read_final(folder, run):
+        records_end = not info_of(run.mode).duty and (folder / FOLDER).is_dir()
+        if run.has_conversations and records_end and not read_final(folder, run):
             return False  # the score was interrupted, and may still choose another checkpoint
         return step >= run.training.steps or step == stored_overfitting(folder, run).result_step
 
