@@ -19,6 +19,7 @@ from murmura.protocols.wire.formats import EMPTY, plain
 from murmura.swarm.runtime.calls import CALL_FAILURES
 from murmura.swarm.runtime.calls.rpc import Rpc
 from murmura.swarm.runtime.state.final import revision_of
+from murmura.swarm.runtime.waiting import GrowingPause
 
 DELIVERY: Final = Rpc(SERVICE, plain(Receipt), EMPTY, timeout_s=10.0)
 _LOOK_S: Final = 2.0
@@ -88,14 +89,17 @@ class Receipts:
 
     async def _inform(self, peer: PeerID) -> None:
         """Keep a member up to date for as long as it is connected."""
-        pause_s = _LOOK_S
+        pause = GrowingPause(first_s=_LOOK_S, longest_s=_RETRY_MAX_S)
         due_s = trio.current_time()
         try:
             while peer in self._connected:
                 is_member = peer in map(check_address, self._participation.membership.remembered)
                 if is_member or trio.current_time() >= due_s:
-                    pause_s = _LOOK_S if await self._send(peer) else min(2 * pause_s, _RETRY_MAX_S)
-                    due_s = trio.current_time() + pause_s
+                    if await self._send(peer):
+                        pause.reset()
+                    else:
+                        pause.double()
+                    due_s = trio.current_time() + pause.seconds
                 await trio.sleep(_LOOK_S)
         finally:
             self._informed.discard(peer)

@@ -9,7 +9,7 @@ from torch import nn
 
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.models.contract import StageModule
-from murmura.swarm.inputs.models.residency import Residency
+from murmura.swarm.inputs.models.residency import Residency, layer_source
 from murmura.swarm.runtime.hosting.device import free_bytes, tensor_core_dtype
 
 log = logging.getLogger(__name__)
@@ -30,5 +30,5 @@ def stream(module: StageModule, residency: Residency, device: str, spare_bytes: 
     layers = 0 if device == "cpu" else residency.streamed_layers(free_bytes(device), spare_bytes)
     module.stream(torch.device(device), layers)
     if module.streamed_layers:
-        source = "the disk" if device == "cpu" else "host memory"
+        source = layer_source(on_gpu=device != "cpu")
         log.info("streaming frozen layers from %s: layers=%d", source, module.streamed_layers)
