@@ -229,7 +229,7 @@ class LocalTraining:
     def _examinee(self, training_s: float) -> Examinee | None:
         if self.learner is None or self.task is None or self.task.text is None:
             return None
-        return Examinee(self._run, as_corpus(self.task.text), self.learner.whole, training_s)
+        return Examinee(self._run, as_corpus(self.task.text), self.learner, training_s)
 
     def _against_best(
         self,

@@ -32,7 +32,7 @@ def test_a_comparison_has_the_validation_losses_of_both_models(card, tmp_path, r
     part = BestPart(WHOLE_MODEL, Validation(1, learner.evaluate().loss))
     store.retain_vector(part, learner.flat, learner.layout.views)
     learner.replace_parameters(torch.arange(len(learner.flat)).sin())
-    examinee = Examinee(run, task.text, learner.hosted, training_s=0.0)
+    examinee = Examinee(run, task.text, learner, training_s=0.0)
     earlier = examinee.with_parameters(store.load_vector(part, learner.hosted))
     loss = examinee.exam.compare(earlier, 1, examinee.with_parameters(learner.flat)).loss
     expected = part.validation.loss, learner.evaluate().loss

@@ -16,7 +16,7 @@ from murmura.swarm.inputs.huggingface.drawn import redraw
 from murmura.swarm.inputs.huggingface.experts import route_experts
 from murmura.swarm.inputs.huggingface.frozen import FrozenWeight, keep_widened
 from murmura.swarm.inputs.huggingface.fused import fuse_adapters
-from murmura.swarm.inputs.huggingface.gpu_layers import adapt_layers
+from murmura.swarm.inputs.huggingface.gpu_layers import adapt_layers, narrow_products
 from murmura.swarm.inputs.huggingface.loss import row_sums, token_losses
 from murmura.swarm.inputs.huggingface.meta import meta_parameters
 from murmura.swarm.inputs.huggingface.mixture import Balance, with_loss
@@ -109,9 +109,12 @@ class CausalLm(StageModule):
     def packs_rows(self, length: int) -> bool:
         return can_pack(self.network.config, length)
 
-    def use_spare_memory(self, spare_bytes: int) -> None:
-        fits = 0 < self.widened_bytes <= _WIDENED_SHARE * spare_bytes
-        if fits and device_of(self).type == "cpu" and not self.streamed_layers:
+    def adapt_to_cpu(self, spare_bytes: int, *, uses_bfloat16: bool) -> None:
+        if device_of(self).type != "cpu":
+            return
+        if uses_bfloat16:
+            narrow_products(self.network, torch.bfloat16)
+        elif 0 < self.widened_bytes <= _WIDENED_SHARE * spare_bytes and not self.streamed_layers:
             keep_widened(self.network)
 
     def compilable(self) -> list[nn.Module]:

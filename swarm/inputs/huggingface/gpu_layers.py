@@ -47,8 +47,18 @@ def adapt_layers(network: Any, may_round: Callable[[], bool]) -> None:
         batch_experts(network, may_round)
     if gpu_trials.works(gpu_trials.fused_norms, device):
         _fuse_layers(network)
-    if dtype is None:
-        return
+    if dtype is not None:
+        narrow_products(network, dtype, may_round)
+
+
+def _never() -> bool:
+    return False
+
+
+def narrow_products(
+    network: nn.Module, dtype: torch.dtype, may_round: Callable[[], bool] = _never
+) -> None:
+    """Under autocast, multiply by 16-bit weights as they are stored. A CPU gains from this too."""
     for layer in base_layers(network):
         if isinstance(layer.weight, FrozenWeight):
             layer.weight.prepare_for(dtype)
@@ -59,10 +69,6 @@ def base_layers(network: nn.Module) -> list[nn.Linear]:
     """Return the linear layers that are not adapters."""
     named = network.named_modules()
     return [layer for name, layer in named if type(layer) is nn.Linear and ".lora_" not in name]
-
-
-def _never() -> bool:
-    return False
 
 
 def _linear(layer: nn.Linear, may_round: Callable[[], bool], x: Tensor) -> Tensor:

@@ -57,6 +57,7 @@ class Acceleration:
         self._cpu_bfloat16 = wanted.cpu_bfloat16 and choose_cpu_bfloat16(
             run, hosted, spare_bytes, staged=False
         )
+        self._has_adapters = bool(run.model.transformer and run.model.transformer.lora)
         # Rounding to 16 bits would swamp the difference between two perturbed losses.
         self._is_exact = run.is_zeroth_order
         # The gradient of 16-bit experts cannot be unscaled or taken back.
@@ -68,8 +69,7 @@ class Acceleration:
                 hosted.fuse_optimizer()
                 module.fuse()
                 module.adapt_to_gpu(self._evaluates_in_float16)
-                if not self._cpu_bfloat16:
-                    module.use_spare_memory(spare_bytes or 0)
+                module.adapt_to_cpu(spare_bytes or 0, uses_bfloat16=self._cpu_bfloat16)
             has_room = has_room_for(_COMPILER_BYTES, spare_bytes)
             # torch's compiler for Apple GPUs is a prototype.
             if wanted.compile and has_room and self._device.type != MPS:
@@ -94,6 +94,16 @@ class Acceleration:
         if self.float16 is not None and self.float16.is_active:
             return torch.autocast(self._device.type, torch.float16)
         if self._cpu_bfloat16 and torch.is_grad_enabled():
+            return torch.autocast("cpu", torch.bfloat16)
+        return precision(self._device)
+
+    def inference(self) -> AbstractContextManager[object]:
+        """Return the context for validation and generation. The parameters must not change in it.
+
+        A CPU evaluates fully tuned weights in float32, as they are exported: rounding would hide
+        their smallest changes. A frozen base loses nothing.
+        """
+        if self._cpu_bfloat16 and self._has_adapters:
             return torch.autocast("cpu", torch.bfloat16)
         return precision(self._device)
 

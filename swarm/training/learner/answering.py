@@ -14,12 +14,11 @@ from murmura.protocols.learning.evidence import ROWS_MIN
 from murmura.protocols.run import RunSpec
 from murmura.swarm.inputs.data.corpus.split import Corpus
 from murmura.swarm.inputs.huggingface.untuned import Untuned
-from murmura.swarm.runtime.hosting.device import precision
-from murmura.swarm.runtime.hosting.lean_module import WholeModule
 from murmura.swarm.training.answers import general
 from murmura.swarm.training.answers.asking import Replies, reply_together
 from murmura.swarm.training.answers.questions import Question
 from murmura.swarm.training.answers.subject import Reading, Subject
+from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.training.learner.reading import read_together
 from murmura.swarm.training.objectives.exam import Exam, if_possible
 
@@ -30,13 +29,12 @@ if TYPE_CHECKING:
 class Examinee:
     """Presents a hosted model to the `exam`, with any parameters."""
 
-    def __init__(
-        self, run: RunSpec, corpus: Corpus, hosted: WholeModule, training_s: float
-    ) -> None:
+    def __init__(self, run: RunSpec, corpus: Corpus, learner: Learner, training_s: float) -> None:
         from murmura.swarm.inputs.huggingface.text_model import writer_of
 
         folder = Path(run.model.folder)
-        self._hosted = hosted
+        hosted = self._hosted = learner.whole
+        self._acceleration = learner.passes.acceleration
         self._model = writer_of(cast("CausalLm", hosted.module), folder, chat=run.data.chat)
         # Without adapters, a copy of the base model takes the memory that the gradient has left.
         untuned = None
@@ -74,7 +72,7 @@ class Examinee:
     def _evaluating(self) -> Iterator[None]:
         self._hosted.module.eval()
         try:
-            with precision(self._hosted.device):
+            with self._acceleration.inference():
                 yield
         finally:
             self._hosted.module.train()

@@ -20,7 +20,7 @@ from murmura.swarm.inputs.kinds.models.registry import model_kind
 from murmura.swarm.inputs.models.contract import StageModule
 from murmura.swarm.inputs.models.residency import bus_seconds
 from murmura.swarm.runtime.hosting import finite, spool
-from murmura.swarm.runtime.hosting.device import launch_seconds, precision
+from murmura.swarm.runtime.hosting.device import launch_seconds
 from murmura.swarm.runtime.hosting.errors import NonFiniteError
 from murmura.swarm.runtime.hosting.flat import FlatLayout, spans
 from murmura.swarm.runtime.hosting.lean_module import LeanModule, WholeModule
@@ -315,13 +315,14 @@ class Learner:
             loss = functools.partial(self._compute, gradient=False)
             if found := task.evaluate_with(module, loss):
                 return found
-        with precision(self.hosted.device):
+        with self.passes.acceleration.inference():
             return microbatches.retrying(lambda: task.evaluate(module, microbatches.split))
 
     def _write(self) -> tuple[Sample | None, Sample | None]:
         task = self.task
         module = self.hosted.module
-        return task.write(module), task.write_taught(module)
+        with self.passes.acceleration.inference():
+            return task.write(module), task.write_taught(module)
 
     @torch.no_grad()
     def evaluate_on(self, vector: Tensor, *, writes: bool = False) -> Evaluation:

@@ -112,13 +112,25 @@ def bfloat16_cpu(monkeypatch):
 
 
 @pytest.mark.parametrize("rank", [0, 4])
-def test_a_cpu_trains_in_bfloat16_and_evaluates_in_float32(tmp_path, bfloat16_cpu, rank):
+def test_a_cpu_trains_in_bfloat16_and_judges_updates_in_float32(tmp_path, bfloat16_cpu, rank):
     run = tuning_run(tmp_path, rank=rank)
     found, reference = opened(run, ALL), opened(run, NO_SPEEDUPS)
     assert 1e-4 < error(found, reference) < 0.05
     batch = found.batches(0)
     expected = reference.score(reference.flat, batch)
     assert found.score(found.flat, batch) == pytest.approx(expected, abs=1e-5)
+
+
+@pytest.mark.parametrize(("rank", "is_rounded"), [(0, False), (4, True)])
+def test_a_cpu_validates_only_adapters_in_bfloat16(tmp_path, bfloat16_cpu, rank, is_rounded):
+    run = tuning_run(tmp_path, rank=rank)
+    found, types = opened(run, ALL), set()
+    head = found.hosted.module.network.get_output_embeddings()
+    head.register_forward_hook(lambda _, __, logits: types.add(logits.dtype))
+    evaluation = found.evaluate(writes=True)
+    assert types == {torch.bfloat16 if is_rounded else torch.float32}
+    assert evaluation.sample is not None
+    assert evaluation.loss == pytest.approx(opened(run, NO_SPEEDUPS).evaluate().loss, rel=0.01)
 
 
 @pytest.fixture
