@@ -15,6 +15,7 @@ from benchmarks.loopback import create_run
 from benchmarks.published.real import MODEL
 from benchmarks.published.scoring import our_loss
 from benchmarks.real_models.models import model_folder
+from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.run_file.reading import read_run_file
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.swarm.results.export.facts import describe
@@ -63,7 +64,8 @@ def figures(folder: Path, data: Path) -> dict[str, Any]:
 def _tune(run: RunSpec, export: Path) -> int:
     """Return the number of trained parameters."""
     task = open_task(run)
-    learner = Learner(run, task, task.batches(0, salt=b"x"), seed=0)
+    batches = task.batches(0, salt=b"x")
+    learner = Learner(run, task, batches, seed=0, speedups=NodeConfig().speedups)
     for _ in range(run.training.steps):
         learner.train_batch()
     parameters = learner.hosted.parameters()
