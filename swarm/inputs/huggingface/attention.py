@@ -9,6 +9,7 @@ from typing import Any, Final
 import torch
 from torch import Tensor
 
+from murmura.swarm.inputs.huggingface.row_counts import prepares_shapes
 from murmura.swarm.inputs.models.attention import has_fused_kernel, in_blocks
 
 SDPA: Final = "murmura_sdpa"
@@ -17,6 +18,8 @@ EAGER_TYPES: Final = frozenset(("gemma2", "gpt_oss"))
 """They cap their scores or add sinks, which torch's kernels cannot do."""
 _REFUSING: Final = "minimax_m3"
 """These types accept only the library's own implementations."""
+_FLOAT32_KEYS_MAX: Final = 512
+"""Up to this length, a CPU attends faster in float32 than in bfloat16."""
 
 
 def bound_attention(network: Any) -> None:
@@ -50,6 +53,10 @@ def sdpa(
     from transformers.integrations.sdpa_attention import repeat_kv, sdpa_attention_forward
 
     mask = attention_mask
+    if prepares_shapes(query.device) and key.size(2) <= _FLOAT32_KEYS_MAX:
+        with torch.autocast("cpu", enabled=False):
+            output = sdpa(module, query.float(), key.float(), value.float(), mask, **options)[0]
+        return output.to(value.dtype), None
     dropout = options.get("dropout", 0.0)
     is_causal = options.get("is_causal", getattr(module, "is_causal", True))
     is_special = not is_causal or options.get("position_bias") is not None

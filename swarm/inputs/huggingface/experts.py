@@ -17,8 +17,9 @@ from torch.utils.checkpoint import checkpoint
 
 from murmura.swarm.inputs.huggingface.expert_batches import ExpertBatches
 from murmura.swarm.inputs.huggingface.frozen import FrozenWeight
-from murmura.swarm.inputs.huggingface.grouped import SortedRows
+from murmura.swarm.inputs.huggingface.grouped import PaddedRows, SortedRows
 from murmura.swarm.inputs.huggingface.lean_product import lean_product
+from murmura.swarm.inputs.huggingface.row_counts import prepares_shapes
 from murmura.swarm.inputs.models.footprint import LEAN_BATCH_ELEMENTS
 from murmura.swarm.runtime.hosting.device import autocast_dtype, has_grouped_product
 from murmura.swarm.runtime.hosting.lean_experts import momentum_of
@@ -138,11 +139,13 @@ def _forward(
     return weighted.sum(dim=1).to(hidden_states.dtype)
 
 
-def _grouped(experts: Any, chosen: Tensor, *, is_lean: bool) -> SortedRows | ExpertBatches:
+def _grouped(
+    experts: Any, chosen: Tensor, *, is_lean: bool
+) -> SortedRows | PaddedRows | ExpertBatches:
     rows = SortedRows(chosen, experts.num_experts)
     may_round = getattr(experts, _BATCHED, None)
     if not (is_lean or may_round) or not len(chosen):
-        return rows
+        return PaddedRows(rows) if prepares_shapes(chosen.device) else rows
     elements = experts.down_proj.shape[1:].numel() * (1 + experts.has_gate)
     if may_round is None or is_lean:
         # A CPU gains nothing from batches, and single experts need no padding.

@@ -177,6 +177,10 @@ class FrozenWeight(Tensor):
 
     def matrices(self, indices: list[int]) -> Iterator[Tensor]:
         """Yield these matrices of a stack. Small ones are widened several at a time."""
+        if self.stored.dtype == self.dtype and not self.source:
+            stack = self.stored.mT if self.transposed else self.stored
+            yield from (stack[index] for index in indices)
+            return
         count = self._elements_at_once // self.shape[1:].numel()
         if not (count or self._fetches_only(len(indices))):
             yield from (self[index] for index in indices)

@@ -10,6 +10,7 @@ import torch.nn.functional as F
 from torch import Tensor
 
 from murmura.swarm.inputs.huggingface.frozen import FrozenWeight
+from murmura.swarm.inputs.huggingface.row_counts import added_rows
 
 _ALIGNMENT_BYTES: Final = 16
 """Of the address and of each row of the operands of torch's grouped product."""
@@ -32,6 +33,25 @@ class SortedRows:
     def unsorted(self, rows: Tensor) -> Tensor:
         """Return the rows (T * k, ...) in the order of the tokens' choices."""
         return rows.new_empty(rows.shape).index_copy_(0, self._order, rows)
+
+
+class PaddedRows:
+    """Like `SortedRows` on a CPU, with `added_rows` for each expert. They repeat the first token."""
+
+    def __init__(self, rows: SortedRows) -> None:
+        counts = rows.ends.diff(prepend=rows.ends.new_zeros(1))
+        added = torch.tensor([added_rows(count) for count in counts.tolist()])
+        self._rows = rows
+        self._places = torch.arange(len(rows.tokens)) + (added.cumsum(0) - added)[rows.experts]
+        self._ends = (counts + added).cumsum(0, dtype=torch.int32)
+        self.experts = torch.repeat_interleave(counts + added)
+        self.tokens = torch.zeros_like(self.experts).index_copy_(0, self._places, rows.tokens)
+
+    def product(self, rows: Tensor, stack: Tensor) -> Tensor:
+        return grouped_product(rows, stack, self._ends)
+
+    def unsorted(self, rows: Tensor) -> Tensor:
+        return self._rows.unsorted(rows.index_select(0, self._places))
 
 
 def grouped_product(rows: Tensor, stack: Tensor, ends: Tensor) -> Tensor:

@@ -14,9 +14,11 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final
 
 import torch
+import torch.nn.functional as F
 from torch import Tensor
 
 from murmura.swarm.inputs.huggingface.attention import SDPA, sdpa
+from murmura.swarm.inputs.huggingface.row_counts import added_rows, prepares_shapes
 from murmura.swarm.runtime.hosting.device import is_large, send
 
 _ATTENTION: Final = "murmura_packed"
@@ -142,13 +144,16 @@ class Pack:
         self._sizes: list[int] = [self._prefix, *(lengths - self._prefix).tolist()]
         kept = positions < lengths[:, None]
         kept[1:, : self._prefix] = False
-        self.tokens = send(tokens[kept][None], device)
-        self.positions = send(positions[kept][None], device)
-        self.predicts = predicts[kept][None]
+        is_short = sum(self._sizes) <= _MASKED_TOKENS_MAX
+        self.is_masked = is_fused and is_short and device.type == "cpu"
+        added = added_rows(sum(self._sizes)) if self.is_masked and prepares_shapes(device) else 0
+        if added:  # as one more example, which predicts nothing
+            self._sizes.append(added)
+        self.tokens = send(F.pad(tokens[kept], (0, added))[None], device)
+        self.positions = send(F.pad(positions[kept], (0, added))[None], device)
+        self.predicts = F.pad(predicts[kept], (0, added))[None]
         self.padding = None if device.type == "cpu" else Padding(kept, self._prefix, device)
         self._kept = kept
-        is_short = sum(self._sizes) <= _MASKED_TOKENS_MAX
-        self.is_masked = is_fused and is_short and self.padding is None
 
     @functools.cached_property
     def mask(self) -> Tensor:

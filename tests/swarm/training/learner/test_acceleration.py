@@ -12,7 +12,15 @@ import torch.nn.functional as F
 
 from murmura.protocols.collective.recipe import RECIPES, Budget, Cost, best_setup
 from murmura.protocols.collective.settings import CollectiveSpec
-from murmura.swarm.inputs.huggingface import causal_lm, fused, norms, packing
+from murmura.swarm.inputs.huggingface import (
+    causal_lm,
+    experts,
+    fused,
+    grouped,
+    norms,
+    packing,
+    row_counts,
+)
 from murmura.swarm.runtime.hosting import cpu_bfloat16, flat
 from murmura.swarm.runtime.hosting.progress import Activity, allowing
 from murmura.swarm.runtime.hosting.speedups import NO_SPEEDUPS, Speedups
@@ -131,6 +139,32 @@ def test_a_cpu_validates_only_adapters_in_bfloat16(tmp_path, bfloat16_cpu, rank,
     assert types == {torch.bfloat16 if is_rounded else torch.float32}
     assert evaluation.sample is not None
     assert evaluation.loss == pytest.approx(opened(run, NO_SPEEDUPS).evaluate().loss, rel=0.01)
+
+
+@pytest.mark.parametrize(("family", "rank"), [("qwen3", 4), ("mixtral", 4), ("mixtral", 0)])
+def test_added_rows_change_no_gradient(tmp_path, bfloat16_cpu, monkeypatch, family, rank):
+    """They are added in float32 here, where rounding cannot send a token to another expert."""
+    monkeypatch.setattr(packing, "_MASKED_TOKENS_MAX", 10_000)
+    found = opened(tuning_run(tmp_path, family, rank=rank), Speedups(fused=True))
+    expected, asked = gradient_of(found), []
+
+    def added_rows(count):
+        asked.append(count)
+        return row_counts.added_rows(count) + 1
+
+    for module in (packing, experts):
+        monkeypatch.setattr(module, "prepares_shapes", lambda device: True)
+    for module in (packing, grouped):
+        monkeypatch.setattr(module, "added_rows", added_rows)
+    torch.testing.assert_close(gradient_of(found), expected, atol=1e-5, rtol=1e-4)
+    assert (len(asked) > 1) == (family == "mixtral")
+    assert asked
+
+
+def test_few_row_counts_remain():
+    padded = {count: count + row_counts.added_rows(count) for count in range(2049)}
+    assert len(set(padded.values())) < 50
+    assert all(0 <= rows - count < max(8, count / 8) for count, rows in padded.items())
 
 
 @pytest.fixture
