@@ -13,7 +13,6 @@ from murmura.protocols.models.export_guard import ExportGuard
 from murmura.protocols.owner.amendments.amendment import Access
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import ModelSettings
-from murmura.swarm.inputs.models.cut import Cut
 from murmura.swarm.runtime.planning.estimates import Estimator, MemberSpeed
 from murmura.swarm.runtime.planning.estimates import MethodChoice as MethodChoice
 from murmura.swarm.runtime.planning.estimates import Scaling as Scaling
@@ -55,7 +54,7 @@ class NodeOptions:
 
 @dataclass(frozen=True, slots=True)
 class Forecast:
-    """Estimated memory use of one part of a model."""
+    """Estimated memory use of one part of a model. The status has it, so its fields are plain."""
 
     name: str
     parameters: int
@@ -79,9 +78,9 @@ class Forecast:
     """The layers that a node may stream, and what each of them then frees."""
     streaming_host_bytes: int = 0
     """Replaces `host_bytes` if the layers are mapped files. It excludes those that are streamed."""
-    cut: Cut | None = None
+    is_last_stage: bool = False
     microbatch_samples: int = 0
-    """A stage's layers, and the microbatch that the run prescribes for it."""
+    """What the run prescribes for a stage."""
 
     def resident(self) -> Forecast:
         """Return the forecast for a node that does not stream."""

@@ -9,6 +9,7 @@ from typing import Final
 from murmura.node.stored.forecast.cards import Card
 from murmura.node.stored.forecast.memory import Memory, assigned, forecasts, least_need, streams
 from murmura.protocols.run import RunSpec
+from murmura.swarm.inputs.models.cut import Cut
 from murmura.swarm.inputs.models.residency import Residency, Speeds
 from murmura.swarm.mode_info import Forecast
 from murmura.swarm.runtime.planning.estimates import MemberSpeed
@@ -41,11 +42,12 @@ def _slowdown(run: RunSpec, part: Forecast, card: Card, memory: Memory) -> float
     """Return the cost of the bus and of smaller microbatches. A card's speed includes recomputation."""
     if not (memory.gpu_bytes and streams(run, part, memory) and (model := run.model.transformer)):
         return 1.0
-    if part.cut is None:
+    if part.stage is None:
         residency = Residency.of_whole(run, model, is_mixed=card.products != "float32")
     else:
+        cut = Cut(range(part.layers), part.stage == 0, part.is_last_stage)
         residency = Residency.of_stage(
-            run, model, part.cut, part.microbatch_samples, is_mixed=card.products == "bfloat16"
+            run, model, cut, part.microbatch_samples, is_mixed=card.products == "bfloat16"
         )
     speeds = Speeds(_PRODUCT_SPEEDUP * 1e12 * card.tflops, 1e9 * card.gb_s)
     spare_bytes = max(0, memory.host_bytes - least_need(run, part, memory).host_bytes) // 2

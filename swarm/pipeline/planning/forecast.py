@@ -57,7 +57,7 @@ def forecast_of(run: RunSpec, cut: Cut) -> Forecast:
         activation_bytes_min=activations.size_within(microbatch, 0),
         activation_bytes_max=most + footprint.widened_bytes(model, cut),
         trainer_bytes=_retained_bytes(run),
-        cut=cut,
+        is_last_stage=cut.is_last,
         microbatch_samples=pipeline_of(run).samples,
     )
     return with_layers(part, model, cut, state_bytes=host + 2 * vector)
