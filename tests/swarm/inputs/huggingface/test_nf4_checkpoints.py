@@ -117,7 +117,10 @@ def test_blocks_that_continue_in_the_next_row_are_widened(tmp_path):
     folder = make_nf4(tmp_path, sizes={"intermediate_size": 96})
     found = build(spec_of(folder), WHOLE, 0).network.model.layers[0].mlp.down_proj.weight
     expected = load(folder, device_map="cpu").model.layers[0].mlp.down_proj.weight
-    assert torch.equal(found.stored, bitsandbytes().dequantize_4bit(expected, expected.quant_state))
+    state = expected.quant_state
+    # As one row, because the library's AVX-512 kernel assumes that no block continues in the next.
+    shape, state.shape = state.shape, torch.Size([state.shape.numel()])
+    assert torch.equal(found.stored, bitsandbytes().dequantize_4bit(expected, state).view(shape))
 
 
 @pytest.mark.parametrize("bits", [16, 4])
