@@ -21,18 +21,6 @@ from typing import Final
 from testkit.node.processes import Daemon
 
 _CLONE_NEWNET: Final = 0x40000000
-_LOADED_BEFORE: Final = [
-    "murmura.node.commands.cli.commands.run",
-    "murmura.node.daemon.assembly.daemon",
-    "murmura.node.daemon.training.service",
-    "murmura.swarm.gossip.mode",
-    "murmura.swarm.pipeline.mode",
-    "murmura.swarm.collective.mode",
-    "testkit.contract.launcher",
-    "testkit.processes.points",
-    "peft.tuners.lora.bnb",
-    "transformers.models.llama.modeling_llama",
-]
 
 
 class ForkedDaemon(Daemon):
@@ -104,7 +92,7 @@ class Forked:
 def _server() -> ForkServerContext:
     """Return what forks. It loads at the first use and ends with this process."""
     context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(_LOADED_BEFORE)
+    context.set_forkserver_preload(["testkit.processes.fork_server"])
     return context
 
 

@@ -23,6 +23,7 @@ import murmura
 from murmura.node.daemon.monitoring import status as node_status
 from murmura.node.stored.forecast import cpu_speed
 from testkit.fakes.host import MemoryNetwork
+from testkit.preloaded import load_libraries
 from testkit.world.disk import Disks
 from testkit.world.internet import Internet
 from testkit.world.node import Node
@@ -31,13 +32,6 @@ from testkit.world.system import simulate
 
 T = TypeVar("T")
 STDERR: Final = 2
-_LIBRARIES: Final = (
-    "bitsandbytes",
-    "peft",
-    "torch._dynamo",
-    "transformers.models.llama.modeling_llama",
-    "transformers.models.qwen3_moe.modeling_qwen3_moe",
-)
 _SMALL_SCALE: Final = {
     "murmura.swarm.collective.workloads.prefetch._MARGIN_TOKENS": 128,
     "murmura.swarm.training.learner.sample.LENGTH_BYTES": 4,
@@ -105,10 +99,10 @@ def play(scenario: Callable[[World], Awaitable[T]], seed: int = 0, *, log_to: in
 @functools.cache
 def load_modules() -> None:
     """Import once what every forked simulation would import again."""
-    ours = (module.name for module in pkgutil.walk_packages(murmura.__path__, "murmura."))
-    for name in (*_LIBRARIES, *ours):
-        if not any(part in name for part in _NOT_LOADED):
-            importlib.import_module(name)
+    load_libraries()
+    for module in pkgutil.walk_packages(murmura.__path__, "murmura."):
+        if not any(part in module.name for part in _NOT_LOADED):
+            importlib.import_module(module.name)
 
 
 async def _endless_nursery() -> trio.Nursery:
