@@ -11,6 +11,9 @@ import threading
 import time
 from contextlib import suppress
 
+from murmura.node.errors import NodeError
+from murmura.node.machine.control.client import running_status
+from murmura.node.machine.host.paths import Paths
 from testkit.journeys.pages import INVITE
 
 LOOPBACK = "/ip4/127.0.0.1/tcp/0"
@@ -67,8 +70,25 @@ class Machine:
 
     def training(self):
         """Return the training section of the node's status; empty while there is none."""
-        report = json.loads(self.attempt("murmura status --json").stdout)
-        return report["services"].get(report["run"]["mode"], {}) if "run" in report else {}
+        return _training_in(json.loads(self.attempt("murmura status --json").stdout))
+
+    def training_if(self, condition):
+        """Return `training()` if it meets the condition.
+
+        The socket is asked first: polling with the command would take a third of a core.
+        """
+        state_dir = self.home / ".local/state/murmura"
+        try:
+            report = running_status(Paths(state_dir, state_dir / "run"))
+        except NodeError:
+            return None
+        if condition(_training_in(report or {})) and condition(section := self.training()):
+            return section
+        return None
+
+
+def _training_in(report):
+    return report["services"].get(report["run"]["mode"], {}) if "run" in report else {}
 
 
 class Terminal:
@@ -136,7 +156,11 @@ class Terminal:
 
     def reaches(self, key):
         """Wait until `key` is true in the training status of this node, and return that status."""
-        return self.until(lambda: (s := self.machine.training()).get(key) and s, every_s=1.0)
+        return self.until_training(lambda section: section.get(key))
+
+    def until_training(self, condition):
+        """Wait for a training status of this node that meets the condition, and return it."""
+        return self.until(lambda: self.machine.training_if(condition), every_s=0.5)
 
     def wait(self):
         code = self._process.wait(TIMEOUT_S)

@@ -33,7 +33,7 @@ def test_one_member_serves_three_faqs_after_the_others_have_left(machines):
     assert machines[1].start(second_join, first.invite()).wait() == 0
     node = last.start(third_join, first.invite())
     node.reaches("copies")
-    node.until(lambda: last.training()["experts"] == len(FAQS), every_s=1.0)
+    node.until_training(lambda status: status.get("experts") == len(FAQS))
     stop(first)
 
     assert re.findall(r"(?m)^(\w+) +\d+ ", last.run(listing)) == sorted(FAQS)

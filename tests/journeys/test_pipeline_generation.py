@@ -24,7 +24,7 @@ def test_a_tuned_answer_from_a_model_that_no_process_holds(machines):
     first = founder.start(f"{train} --all-weights --no-rehearse --lr 0.01 --batch 4 --epochs 12")
     second = joiner.start(f"{join} --yes", first.invite())
     for node in first, second:
-        sample = node.until(lambda node=node: final_sample(node.machine), every_s=1.0)
+        sample = node.until_training(has_final_sample)["sample"]
         assert sample["text"] == ANSWERS[sample["prompt"].rstrip("?") + "?"]
     assert f"| {sample['text']} (step {STEPS})" in joiner.attempt("murmura status").stdout
     first.expect("Saved: ")
@@ -45,6 +45,5 @@ def test_a_tuned_answer_from_a_model_that_no_process_holds(machines):
     stop(first, second)
 
 
-def final_sample(machine):
-    sample = machine.training().get("sample")
-    return sample if sample and sample["step"] == STEPS else None
+def has_final_sample(status):
+    return (sample := status.get("sample")) and sample["step"] == STEPS
