@@ -10,19 +10,25 @@ ALL_EXTRAS = import tomllib; print(*(name for name in tomllib.load(open("pyproje
 # Files start in the given order. Sorted by their number of tests, the slowest would start last.
 # One more worker than cores, because process tests spend much of their time waiting.
 JOBS ?= $(shell expr $$(nproc) + 1)
-PYTEST = $(BIN)/python -m pytest -q -n $(JOBS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder --durations 10 -p tests.selection $(RESUME)
+PYTEST_ALONE = $(BIN)/python -m pytest -q --durations 10 -p tests.selection
+PYTEST = $(PYTEST_ALONE) -n $(JOBS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder $(RESUME)
 # A hash of the tracked files' contents, including uncommitted changes.
 CONTENT = $(shell { git rev-parse 'HEAD^{tree}'; git diff HEAD; } | git hash-object --stdin)
 QUICK := smoke or not (process or slow)
 # Collecting every file would take each worker half a minute. The contract and the journeys are longest, so they start first.
 MARKED = $(shell grep -rlwE 'guard|journey' tests --include 'test_*.py' --exclude-dir contract --exclude-dir journeys --exclude-dir live | sort)
+# Selects the slice and the stored weeks.
+TURN ?= $(shell git rev-list --count HEAD)
+SLICE_SECONDS ?= 60
+WEEKS = $(sort $(basename $(notdir $(wildcard benchmarks/week/stored/*.json))))
+WEEKS_DUE = $(wordlist 1,2,$(wordlist $(shell expr 2 \* $(TURN) % $(words $(WEEKS)) + 1),9999,$(WEEKS) $(WEEKS)))
 DEPLOY_CACHE ?= build/deploy
 # In reverse order, so that the longest, test_systemd.py, starts early.
 LIVE = $(shell ls -r tests/deploy/live/test_*.py)
 # Tests start hundreds of Python processes, each of which would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install setup example demo docs reference lint test test-journeys test-slice test-install test-newest test-processes test-gpu test-deploy test-all soak format clean
+.PHONY: help install setup example demo docs reference lint test test-journeys test-gate test-slice test-weeks test-install test-newest test-processes test-gpu test-deploy test-all soak format clean
 
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -71,14 +77,22 @@ lint: setup ## Check formatting, lint and types.
 	$(BIN)/mypy --num-workers auto
 
 test: lint ## Lint, unit and trio tests, simulator regressions, one process test per mode.
-	$(PYTEST) -m "($(QUICK)) and not soak"
+	$(PYTEST) --slow-first -m "($(QUICK)) and not soak"
 
 test-journeys: setup ## The contract of all modes, the main journeys, and the slower data-loss and security tests.
 	$(PYTEST) -m "(journey or guard) and not ($(QUICK)) and not soak" \
 	  tests/contract tests/journeys $(MARKED)
 
-test-slice: setup ## A hundredth of the tests that only test-all has. Each commit selects the next.
-	$(PYTEST) --slice $$(git rev-list --count HEAD) -m "(process or slow and not soak) and not (smoke or guard or journey)"
+test-gate: lint ## test and test-journeys in one run, which is quicker.
+	$(PYTEST) --slow-first -m "($(QUICK) or journey or guard) and not soak"
+
+# In one process: further workers would spend a third of the time on collecting.
+test-slice: setup ## A hundredth of the tests that only test-all has, for SLICE_SECONDS. Each commit selects the next.
+	$(PYTEST_ALONE) --slice $(TURN) --seconds $(SLICE_SECONDS) \
+	  -m "(process or slow) and not (smoke or guard or journey or long or soak)"
+
+test-weeks: setup ## Two of the stored weeks. Each commit selects the next.
+	$(BIN)/python -m benchmarks.week --jobs 1 --no-reference --only $(WEEKS_DUE)
 
 # Compiling every installed module would take longer than the test itself.
 test-install: setup ## Install the last commit with only its declared dependencies, and train.

@@ -1,5 +1,8 @@
-"""A pytest plug-in that divides the long suites: `--resume FILE`, and `--slice NUMBER`."""
+"""A pytest plug-in that divides and orders the long suites."""
 
+import math
+import random
+import time
 import zlib
 from pathlib import Path
 
@@ -17,9 +20,20 @@ def pytest_addoption(parser):
     )
     parser.addoption(
         "--slice",
-        type=lambda text: int(text) % SLICES,
+        type=int,
         metavar="NUMBER",
         help=f"run one of {SLICES} disjoint slices, which this number selects",
+    )
+    parser.addoption(
+        "--seconds",
+        type=float,
+        default=math.inf,
+        help="skip the tests that would start this long after the first",
+    )
+    parser.addoption(
+        "--slow-first",
+        action="store_true",
+        help="start with the files of slow and process tests, so that all workers end together",
     )
 
 
@@ -31,11 +45,21 @@ def slice_of(test_id):
     return zlib.crc32(test_id.encode()) % SLICES
 
 
+def file_of(item):
+    return item.nodeid.partition("::")[0]
+
+
+def is_slow(item):
+    return any(marker.name in ("slow", "process") for marker in item.iter_markers())
+
+
 class Selection:
     """With pytest-xdist, the workers select, and only the controller reads and writes the file."""
 
     def __init__(self, config):
         self._slice = config.getoption("slice")
+        self._seconds = config.getoption("seconds")
+        self._deadline_s = None
         self._file = None
         self._passed = set()
         self._passing = set()
@@ -52,9 +76,22 @@ class Selection:
         """A worker that replaces a crashed one must select the same tests as the others."""
         node.workerinput["passed"] = list(self._passed)
 
+    @pytest.hookimpl(trylast=True)  # after `-m` has selected
     def pytest_collection_modifyitems(self, config, items):
         config.hook.pytest_deselected(items=[item for item in items if not self._is_due(item)])
         items[:] = filter(self._is_due, items)
+        if self._slice is not None:  # at its next turn, other files of the slice come first
+            items.sort(key=lambda item: random.Random(f"{self._slice} {file_of(item)}").random())
+        if config.getoption("slow_first"):
+            slow = {file_of(item) for item in items if is_slow(item)}
+            items.sort(key=lambda item: file_of(item) not in slow)
+
+    @pytest.hookimpl(tryfirst=True)  # before any fixture
+    def pytest_runtest_setup(self):
+        if self._deadline_s is None:
+            self._deadline_s = time.monotonic() + self._seconds
+        elif time.monotonic() >= self._deadline_s:
+            pytest.skip("the time of --seconds is over")
 
     def pytest_runtest_logreport(self, report):
         if report.when == "call" and report.passed:
@@ -69,5 +106,5 @@ class Selection:
             session.exitstatus = pytest.ExitCode.OK
 
     def _is_due(self, item):
-        is_in_slice = self._slice in (None, slice_of(item.nodeid))
+        is_in_slice = self._slice is None or self._slice % SLICES == slice_of(item.nodeid)
         return is_in_slice and item.nodeid not in self._passed

@@ -52,3 +52,14 @@ def test_a_resumed_suite_repeats_only_what_has_not_passed(tmp_path, workers):
 def test_a_number_selects_one_slice(tmp_path):
     number = 12345 * SLICES + slice_of("test_suite.py::test[good]")
     assert run(tmp_path, f"--slice={number}") == (0, {"good"})
+
+
+def test_no_test_starts_after_the_time_is_over(tmp_path):
+    assert run(tmp_path, "--seconds=0") == (0, {"good"})
+
+
+def test_files_with_a_selected_slow_test_start_first(tmp_path):
+    for file, marker in (("x", "slow"), ("y", "process")):
+        marked = SUITE.replace('"good"', f'pytest.param("{file}", marks=pytest.mark.{marker})')
+        (tmp_path / f"test_{file}.py").write_text(marked)
+    assert run(tmp_path, "--slow-first", "--seconds=0", "-m", "not slow") == (0, {"y"})

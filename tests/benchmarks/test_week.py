@@ -104,14 +104,16 @@ def test_every_listed_exemption_is_used_by_a_check():
 
 
 @pytest.mark.slow
-@pytest.mark.guard
-def test_two_seeds_of_each_mode_break_no_invariant():
-    done = week("--json", "--jobs", 1, "--first", 1000, "--seeds", 10, "--no-reference")
+@pytest.mark.long
+@pytest.mark.parametrize("first", [pytest.param(1000, marks=pytest.mark.guard), 1005])
+def test_a_seed_of_each_mode_breaks_no_invariant(first):
+    done = week("--json", "--jobs", 1, "--first", first, "--seeds", len(MODES), "--no-reference")
     assert done.returncode == 0, done.stdout + done.stderr
-    assert json.loads(done.stdout)["seeds_per_mode"] == 2
+    assert json.loads(done.stdout)["seeds_per_mode"] == 1
 
 
 @pytest.mark.slow
+@pytest.mark.long
 @pytest.mark.parametrize("mode", sorted(MODES))
 def test_the_stored_weeks_pass_and_have_the_right_results(mode):
     done = week("--json", "--jobs", 1, "--stored", "--mode", mode)

@@ -17,7 +17,7 @@ from testkit.swarm.huggingface.folders import transformers
 from tests.deploy.loopback import Pod, end_soon, training, until
 from tests.deploy.manifests import copy_manifests, needs_kubectl, render
 
-pytestmark = [pytest.mark.process, needs_kubectl]
+pytestmark = [pytest.mark.process, pytest.mark.long, needs_kubectl]
 
 
 @pytest.fixture

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -16,14 +17,31 @@ from testkit.node.processes import REPOSITORY, daemons
 from testkit.patience import PATIENCE_S
 from tests.devices.runs import TABLES, start, until, write_run
 
+CASES = sorted(Path(__file__).parent.glob("cases_*.py"))
+
 
 @pytest.mark.slow
-@pytest.mark.parametrize("marks", [pytest.param("not slow", marks=pytest.mark.guard), "slow"])
-def test_every_mode_on_a_simulated_gpu(marks):
-    cases = sorted(Path(__file__).parent.glob("cases_*.py"))
-    assert cases
+@pytest.mark.guard
+def test_every_mode_on_a_simulated_gpu():
+    assert CASES
+    done = run_cases("not slow", *CASES)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "file",
+    [file for file in CASES if re.search("slow|sampled", file.read_text())],
+    ids=lambda file: file.stem,
+)
+def test_the_slow_cases_on_a_simulated_gpu(file):
+    done = run_cases("slow", file)
+    assert done.returncode in (0, pytest.ExitCode.NO_TESTS_COLLECTED), done.stdout + done.stderr
+
+
+def run_cases(marks, *cases):
     options = "-q", "-m", marks, "--tb=short", "-p", "no:cacheprovider"
-    done = subprocess.run(
+    return subprocess.run(
         [sys.executable, "-m", "pytest", *options, *cases],
         cwd=REPOSITORY,
         capture_output=True,
@@ -31,7 +49,6 @@ def test_every_mode_on_a_simulated_gpu(marks):
         timeout=5 * PATIENCE_S,
         check=False,
     )
-    assert done.returncode == 0, done.stdout + done.stderr
 
 
 @pytest.mark.process
@@ -104,7 +121,7 @@ def test_a_daemon_resumes_on_its_gpu_after_a_lasting_fault(tmp_path, mode):
 
 @pytest.mark.slow
 @pytest.mark.skipif(torch.accelerator.is_available(), reason="this machine has a GPU")
-@pytest.mark.parametrize("has_gpu", [False, True])
+@pytest.mark.parametrize("has_gpu", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_the_suite_for_real_gpus_runs_or_says_that_there_is_none(has_gpu):
     code = "from tests.devices.simulated import state; state.capability = 8, 0; " * has_gpu
     done = subprocess.run(
