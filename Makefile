@@ -28,7 +28,7 @@ LIVE = $(shell ls -r tests/deploy/live/test_*.py)
 # Tests start hundreds of Python processes, each of which would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help install setup example demo docs reference lint test test-journeys test-gate test-slice test-weeks test-install test-newest test-processes test-gpu test-deploy test-all soak format clean
+.PHONY: help install setup example demo docs reference lint test test-journeys test-slice test-weeks test-install test-newest test-processes test-gpu test-deploy test-all soak format clean
 
 help: ## List the targets.
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -76,15 +76,12 @@ lint: setup ## Check formatting, lint and types.
 	$(BIN)/ruff check .
 	$(BIN)/mypy --num-workers auto
 
-test: lint ## Lint, unit and trio tests, simulator regressions, one process test per mode.
-	$(PYTEST) --slow-first -m "($(QUICK)) and not soak"
+test: lint ## Lint, unit and trio tests, simulator regressions, one process test per mode. ALSO adds markers.
+	$(PYTEST) --slow-first -m "($(QUICK)$(ALSO:%= or %)) and not soak"
 
 test-journeys: setup ## The contract of all modes, the main journeys, and the slower data-loss and security tests.
 	$(PYTEST) -m "(journey or guard) and not ($(QUICK)) and not soak" \
 	  tests/contract tests/journeys $(MARKED)
-
-test-gate: lint ## test and test-journeys in one run, which is quicker.
-	$(PYTEST) --slow-first -m "($(QUICK) or journey or guard) and not soak"
 
 # In one process: further workers would spend a third of the time on collecting.
 test-slice: setup ## A hundredth of the tests that only test-all has, for SLICE_SECONDS. Each commit selects the next.
