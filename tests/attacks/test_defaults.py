@@ -182,6 +182,7 @@ def test_unequal_machines_latecomers_and_other_texts_keep_their_say(tmp_path, ki
         run = small_run(tmp_path, own_data=True, members=3)
         other = write_text(tmp_path / "other.txt", ["模型", "训练", "数据", "1234", "{}"])
         texts = [str(tmp_path / "text.txt")] * 4 + [str(other)]
+    run = replace(run, table=replace(run.table, spares=False))  # slow latecomers must train too
     costs = [Cost(0.01, 0.02), Cost(0.05), Cost(0.08, 0.01), Cost(0.05, 0.05), Cost(0.02)]
     costs = [Cost(0.05)] * 5 if kind == "equal" else costs
     machines = [Machine(cost=cost, data=text) for cost, text in zip(costs, texts, strict=True)]
