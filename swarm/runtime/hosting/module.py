@@ -57,6 +57,7 @@ class HostedModule:
       module: Ownership is transferred: its parameters become views of one vector.
       optimizer: A run file spec, or a factory of an optimizer for a flat vector.
       device: The compute device.
+      spare_bytes: Host memory that nothing needs. A small share of it may keep the accumulator.
       apart: Keep parameters and optimizer on the CPU, with a compute copy on the device. Equal
         gradients then give bit-identical parameters on any device.
     """
@@ -67,6 +68,7 @@ class HostedModule:
         optimizer: OptimizerSpec | MakeOptimizer,
         *,
         device: str = "cpu",
+        spare_bytes: int = 0,
         apart: bool = False,
     ) -> None:
         self.device = torch.device(device)
@@ -98,6 +100,9 @@ class HostedModule:
                 else:
                     self._second_moments[key] = moment
         self._gradient: Tensor | None = None
+        has_room = self._computed.is_cpu and self.flat.nbytes <= spool.spare_share(spare_bytes)
+        self._frees_gradient = self.layout.elements >= _LARGE_ELEMENTS and not has_room
+        """Without huge pages, touching new memory takes a quarter of a CPU's step."""
         self._shared_bound: Callable[[], float] | None = None
         """Set by `stepping_together`."""
         watch_layers(self.module)
@@ -130,8 +135,8 @@ class HostedModule:
         return max(0, free_bytes(self.device) - self.unallocated_bytes)
 
     def reset_gradient(self) -> None:
-        """Discard the accumulated gradient. A large accumulator is freed until it is needed again."""
-        if self.layout.elements >= _LARGE_ELEMENTS:
+        """Discard the accumulated gradient. A large accumulator is freed, unless memory is ample."""
+        if self._frees_gradient:
             self._gradient = None
             self.module.zero_grad()
         elif self._gradient is not None:

@@ -84,7 +84,7 @@ class Learner:
         """The final evaluation leaves its sample to `with_samples`, so that the model is saved sooner."""
         optimizer = NoOptimizer if run.is_zeroth_order else run.optimizer
         module = with_streaming(run, task.build(seed), device, spare_bytes)
-        self.hosted = HostedModule(module, optimizer, device=device)
+        self.hosted = HostedModule(module, optimizer, device=device, spare_bytes=spare_bytes or 0)
         self.whole: WholeModule = self.hosted
         """Unlike `hosted`, it includes 16-bit experts."""
         if isinstance(optimizer, MuonSpec) and run.has_lean_experts:

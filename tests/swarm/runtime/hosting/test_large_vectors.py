@@ -37,6 +37,17 @@ def test_spans_a_freed_gradient_and_a_resume_change_no_bit(monkeypatch, spec):
     assert torch.equal(train(second, range(3, 6)), expected)
 
 
+@pytest.mark.parametrize(("spare_vectors", "is_kept"), [(3, False), (4, True)])
+def test_ample_memory_keeps_a_large_gradient(monkeypatch, spare_vectors, is_kept):
+    monkeypatch.setattr(module, "_LARGE_ELEMENTS", 1)
+    layer = torch.nn.Linear(8, 8, bias=False)
+    model = module.HostedModule(layer, AdamWSpec(), spare_bytes=spare_vectors * layer.weight.nbytes)
+    before = model.gradient().fill_(1.0)
+    model.apply(before, rate=0.1)
+    assert (model.gradient() is before) == is_kept
+    assert not model.gradient().any()
+
+
 def test_8_bit_moments_follow_adamw_with_a_quarter_of_the_state():
     small, exact = hosted(EIGHT_BITS), hosted(AdamWSpec(weight_decay=0.0))
     start = exact.flat.clone()
