@@ -26,6 +26,7 @@ from murmura.node.machine.control.local import MURMURA
 from murmura.node.machine.host.container import group_folders
 from murmura.swarm.inputs.model_files.folder import ADAPTER_WEIGHTS, weight_files
 from murmura.swarm.runtime.hosting.device import relative_error
+from testkit.patience import until
 
 MODEL: Final = "HuggingFaceTB/SmolLM2-1.7B-Instruct"
 AT_LEAST: Final[dict[str, float]] = {}
@@ -42,8 +43,9 @@ _OPTIONS: Final = (
     "--passes",
     "1",
     "--batch",
-    "2",
+    "1",
 )
+"""With one row per step, both jobs have the same microbatches, and so the same rounding."""
 
 
 def figures(folder: Path, data: Path) -> dict[str, Any]:
@@ -95,4 +97,6 @@ def _capped_group() -> Iterator[Path]:
         next(group / name for name in limits if (group / name).exists()).write_text(str(_CAP_BYTES))
         yield group
     finally:
+        # A node's helper processes end just after it.
+        until(lambda: not (group / "cgroup.procs").read_text())
         group.rmdir()
