@@ -198,7 +198,8 @@ class FrozenWeight(Tensor):
     def _is_operand(self) -> bool:
         """Whether it is multiplied in one call, as `operand` lets it be if it is resident."""
         is_narrow = self.scales is None and self.dtype.itemsize == 2
-        return self.source is not None and is_narrow and not self.is_cpu
+        needs_copy = self.is_cpu and self.stored.dtype != self.dtype
+        return self.source is not None and is_narrow and not needs_copy
 
     def _as(self, dtype: torch.dtype, *, transposed: bool) -> FrozenWeight:
         return FrozenWeight(self.stored, self.scales, dtype, transposed, self.source)

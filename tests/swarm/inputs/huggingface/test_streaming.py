@@ -11,7 +11,7 @@ import pytest
 import torch
 
 from murmura.swarm.inputs.data.errors import DataError
-from murmura.swarm.inputs.huggingface import causal_lm, loading
+from murmura.swarm.inputs.huggingface import causal_lm, frozen, loading
 from murmura.swarm.inputs.huggingface.loading import Target
 from murmura.swarm.inputs.huggingface.loss import example_losses
 from murmura.swarm.inputs.huggingface.mixture import Balance
@@ -20,6 +20,7 @@ from murmura.swarm.inputs.model_files.cache_folder import CacheFolder, caching, 
 from murmura.swarm.inputs.models.residency import SLOTS, layer_bytes
 from murmura.swarm.results.export.facts import describe
 from murmura.swarm.results.export.writing import save_model
+from murmura.swarm.runtime.hosting.speedups import Speedups
 from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.training.learner.task import open_task
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
@@ -28,10 +29,10 @@ from testkit.swarm.huggingface.quantized import quantize_to_nf4
 from testkit.swarm.huggingface.streamed import LAYERS, WIDE, streamable_run
 
 
-def learner_of(run, cache=None, resident_layers_max=0):
+def learner_of(run, cache=None, resident_layers_max=0, **options):
     task = open_task(run)
     with caching(run.model.folder, cache and CacheFolder(cache, resident_layers_max)):
-        return Learner(run, task, task.batches(0, salt=b""), seed=0)
+        return Learner(run, task, task.batches(0, salt=b""), seed=0, **options)
 
 
 def trained(learner):
@@ -54,6 +55,19 @@ def test_mapped_layers_give_the_same_bits_also_from_a_deleted_cache(tmp_path, ki
     for learner in (first, second):
         assert learner.hosted.module.streamed_layers == LAYERS
         assert trained(learner) == expected
+
+
+@pytest.mark.parametrize("kind", ["qwen3", pytest.param("qwen3_moe", marks=pytest.mark.slow)])
+def test_mapped_layers_give_the_same_bits_in_bfloat16(tmp_path, monkeypatch, kind):
+    monkeypatch.setattr(frozen, "_CPU_ELEMENTS", 256)
+    monkeypatch.setattr(
+        "murmura.swarm.training.learner.acceleration.choose_cpu_bfloat16", lambda *_, **__: True
+    )
+    run = streamable_run(tmp_path, kind, 16)
+    speedups = Speedups(fused=True, cpu_bfloat16=True)
+    streamed = learner_of(run, tmp_path / "cache", speedups=speedups)
+    assert streamed.hosted.module.streamed_layers == LAYERS
+    assert trained(streamed) == trained(learner_of(run, speedups=speedups))
 
 
 @pytest.mark.slow
