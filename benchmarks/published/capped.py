@@ -45,7 +45,7 @@ _OPTIONS: Final = (
     "--batch",
     "1",
 )
-"""With one row per step, both jobs have the same microbatches, and so the same rounding."""
+"""With one row per step, both jobs have the same microbatches."""
 
 
 def figures(folder: Path, data: Path) -> dict[str, Any]:
