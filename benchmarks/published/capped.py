@@ -43,9 +43,10 @@ _OPTIONS: Final = (
     "--passes",
     "1",
     "--batch",
-    "1",
+    "2",
+    "--no-cpu-bfloat16",
 )
-"""With one row per step, both jobs have the same microbatches."""
+"""The jobs' microbatches differ, and in bfloat16 their rounding would hide a small fault."""
 
 
 def figures(folder: Path, data: Path) -> dict[str, Any]:

@@ -176,10 +176,7 @@ def describe_need(spec: RunSpec, part: Forecast, memory: Memory) -> str:
 def forecast_reports(spec: RunSpec, config: NodeConfig) -> list[dict[str, Any]]:
     """Return each part's forecast with its peak on this machine, as JSON data."""
     memory = local_memory(config, memory_free_bytes(config))
-    reports = [asdict(p) | {"peak": asdict(peak(spec, p, memory))} for p in forecasts(spec)]
-    for report in reports:
-        del report["cut"]  # JSON has no ranges
-    return reports
+    return [asdict(p) | {"peak": asdict(peak(spec, p, memory))} for p in forecasts(spec)]
 
 
 def forecast_lines(spec: RunSpec, config: NodeConfig) -> list[str]:

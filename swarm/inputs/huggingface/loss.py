@@ -127,7 +127,7 @@ def _forward(module: Any, x: Tensor, predicts: Tensor, objective: Objective) -> 
         return token_losses(module, predicts, *objective, input_ids=tokens, attention_mask=mask)
     is_balanced = module.balance is not None and torch.is_grad_enabled()
     counted = x != PADDING if is_balanced else None
-    pack = Pack(tokens, predicts, device, counted, is_fused=module.is_fused)
+    pack = Pack(tokens, predicts, device, counted, is_fused=module.is_fused, may_pad=True)
     inputs: dict[str, Any] = {
         "input_ids": pack.tokens,
         "position_ids": pack.positions,

@@ -124,6 +124,7 @@ class Pack:
       device: the model's.
       counted: (B, T), on the host: further positions to keep.
       is_fused: the rounding may depend on the row's length.
+      may_pad: the caller takes `tokens` and `predicts` from here, so the row may be longer.
     """
 
     def __init__(
@@ -134,6 +135,7 @@ class Pack:
         counted: Tensor | None = None,
         *,
         is_fused: bool = False,
+        may_pad: bool = False,
     ) -> None:
         positions = torch.arange(tokens.size(1)).expand_as(tokens)
         lengths = (positions * (predicts if counted is None else predicts | counted)).amax(
@@ -146,7 +148,8 @@ class Pack:
         kept[1:, : self._prefix] = False
         is_short = sum(self._sizes) <= _MASKED_TOKENS_MAX
         self.is_masked = is_fused and is_short and device.type == "cpu"
-        added = added_rows(sum(self._sizes)) if self.is_masked and prepares_shapes(device) else 0
+        is_padded = may_pad and self.is_masked and prepares_shapes(device)
+        added = added_rows(sum(self._sizes)) if is_padded else 0
         if added:  # as one more example, which predicts nothing
             self._sizes.append(added)
         self.tokens = send(F.pad(tokens[kept], (0, added))[None], device)
