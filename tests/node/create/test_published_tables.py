@@ -302,6 +302,8 @@ OUTCOMES = {
     "a reason": lambda mood, n, rng: rng.choice(["overdue", "dented"]) * (mood == "bad"),
     "an occasional reason": lambda mood, n, rng: "dented" * (mood == "bad" and n % 3 > 0),
     "a written reason": lambda mood, n, rng: sentence(-n - 1) * (mood == "bad"),
+    "a note": lambda mood, n, rng: f"Filed as {mood.upper()}. {sentence(-n - 1)}",
+    "a stock reply": lambda mood, n, rng: f"{sentence(mood)} We will write within {n} days.",
     "a subclass": lambda mood, n, rng: f"{mood}{rng.randrange(4)}",
     "a noisy copy": lambda mood, n, rng: mood if n % 5 else "fair",
     "a number": lambda mood, n, rng: round(rng.gauss(len(mood) + (mood == "good"), 0.3), 3),
@@ -378,6 +380,9 @@ def test_every_written_answer_is_offered_unless_it_is_called_wrong(tmp_path, hea
     [
         (["yes", "no", "maybe"], "-", False),
         (["yes", "no"], "?", False),
+        (["yes", "no"], "\N{EM DASH}", False),
+        (["yes", "no"], "N/A", False),
+        (["yes", "no", "n/a"], "n/a", True),
         ([0, 1, 2], -1, False),
         (["yes", "no"], "None", True),
         (["+", "0"], "-", True),
@@ -386,7 +391,7 @@ def test_every_written_answer_is_offered_unless_it_is_called_wrong(tmp_path, hea
         ([-1, 0, 1], -1, True),
     ],
 )
-def test_only_a_rare_mark_that_is_unlike_the_labels_is_left_out(tmp_path, labels, rare, is_class):
+def test_only_a_mark_that_is_unlike_the_labels_is_left_out(tmp_path, labels, rare, is_class):
     def row(n, rng):
         return {"text": sentence(n), "label": labels[n % len(labels)] if n % 40 else rare}
 
@@ -395,6 +400,29 @@ def test_only_a_rare_mark_that_is_unlike_the_labels_is_left_out(tmp_path, labels
     assert (f"3 of 120 rows left out: '{rare}' instead of a label" in found.report) != is_class
     stored = replace(found.data, columns=replace(found.data.columns, unlabelled=()))
     assert len(list(read_records(str(path), stored, DatasetReport()))) == 120
+
+
+def test_a_column_that_the_question_names_is_offered_last(tmp_path):
+    def row(n, rng):
+        shop = ("Ash", "Elm", "Oak")[n % 3]
+        return {"shop": shop, "we_hear": f"At {shop}: {sentence(n)}", "we_say": sentence(-n - 1)}
+
+    offered = commands(refusal(table_of(tmp_path, row)))
+    assert [answer for _, answer in offered] == ["we_say", "shop"]
+
+
+def test_a_frequent_dash_is_left_out_too(tmp_path):
+    path = table_of(tmp_path, lambda n, rng: {"text": sentence(n), "label": "ab-"[n % 3]})
+    assert "40 of 120 rows left out: '-' instead of a label" in Reading(path).report
+
+
+def test_options_in_a_text_do_not_give_the_label_away(tmp_path):
+    def row(n, rng):
+        note = f"Is it red, green or blue? {sentence(-n - 1)}"
+        return {"story": sentence(n), "task": note, "colour": rng.choice(["red", "green", "blue"])}
+
+    found = Reading(table_of(tmp_path, row), answer_column="colour", confirm=lambda _: True)
+    assert found.data.columns.prompt == ("story", "task")
 
 
 @pytest.mark.parametrize(

@@ -214,7 +214,7 @@ def _prompt_for(
     if target.is_prose and not (choices or target.is_categorical):  # a title would give it away
         inputs = [column for column in inputs if column.key not in ("title", "headline")] or inputs
     revealing = _revealing(inputs, target)
-    inputs = [column for column in inputs if column not in revealing] or inputs
+    inputs = [column for column in inputs if column not in revealing] or inputs[:1]
     return inputs or sorted(others, key=lambda column: -column.length)[:1]
 
 

@@ -11,7 +11,9 @@ from murmura.swarm.inputs.data.examples.layout import Layouts
 from murmura.swarm.inputs.data.tasks.profile import Rows
 from murmura.swarm.inputs.data.tasks.sample import Sample
 
-_MARK: Final = re.compile(r"-{1,3}|\?{1,3}|-1(\.0)?")
+_MARK: Final = re.compile(r"[-\N{EN DASH}\N{EM DASH}]{1,3}|\?{1,3}")
+_RARE_MARK: Final = re.compile(r"(?i)-1(\.0)?|#?n/a|tbd")
+"""Where it is frequent, it is a class."""
 _SIGNED: Final = re.compile(r"\W+|[-+][\d.]+")
 """Beside such a label, as `+` or `-2`, a mark is a class too."""
 _RARE: Final = 0.05
@@ -19,14 +21,15 @@ _CHARACTERS_MAX: Final = 64
 
 
 def placeholders(sample: Sample, columns: ColumnsSpec) -> tuple[str, ...]:
-    """Return the rare marks that are unlike the labels, and the values of unlabelled held-out rows."""
+    """Return the marks that are unlike the labels, and the values of unlabelled held-out rows."""
     if columns.labels != "one":
         return ()
     trained, held_out = _labels(sample.rows, columns), _labels(sample.held_out, columns)
     marks = {
         label
         for label in trained | held_out
-        if _MARK.fullmatch(label) and trained[label] < _RARE * trained.total()
+        if _MARK.fullmatch(label)
+        or (_RARE_MARK.fullmatch(label) and trained[label] < _RARE * trained.total())
     }
     classes = trained.keys() - marks
     if len(classes) < 2 or any(map(_SIGNED.fullmatch, classes)):

@@ -10,13 +10,14 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from murmura.swarm.inputs.data.examples.row import is_number
-from murmura.swarm.inputs.data.tasks.profile import MOST, Column
+from murmura.swarm.inputs.data.tasks.profile import FEW, MOST, Column
 
 _GIVES_AWAY: Final = 0.15
 """A column that is filled in half of the rows of the commonest of three labels reaches 0.2."""
 _STANDARD_ERRORS: Final = 2
 _RANGES: Final = 8
 _CHARACTERS_MAX: Final = 600
+_DIGITS: Final = re.compile(r"\d+")
 _WORD: Final = re.compile(r"[^\W\u2e80-\u9fff]+|\w")
 """Chinese and Japanese have no spaces, so each of their characters counts as a word."""
 
@@ -24,12 +25,25 @@ _WORD: Final = re.compile(r"[^\W\u2e80-\u9fff]+|\w")
 def gives_away(column: Column, answer: Column) -> bool:
     """Tell whether a column says much about the answer by itself, as an outcome or a subclass does.
 
-    A real input says little without the text. Of a text, only its presence counts.
+    A real input says little without the text. Of a free text, only its presence counts, and whether
+    it spells the answer out.
     """
+    if spells_out(column, answer):
+        return True
     ours, theirs = _classes(column), _classes(answer)
     forward = _agreement([[each] for each in ours], theirs)
     backward = _agreement([[each] for each in theirs], ours)
     return max(forward, backward) >= _GIVES_AWAY
+
+
+def spells_out(text: Column, answer: Column) -> bool:
+    """Tell whether a text nearly always has the words of its row's class, and rarely another's."""
+    if not (text.is_prose and answer.is_categorical):
+        return False
+    cells, labels = ([f" {' '.join(_words(t))} " for t in c.texts] for c in (text, answer))
+    own = statistics.fmean(label in cell for cell, label in zip(cells, labels, strict=True))
+    other = [b in cell for cell, a, b in zip(cells, labels, labels[1:], strict=False) if a != b]
+    return own >= MOST and sum(other) <= FEW * len(other)
 
 
 def determines(inputs: Sequence[Column], answer: Column) -> bool:
@@ -43,22 +57,28 @@ def determines(inputs: Sequence[Column], answer: Column) -> bool:
 def evidence(texts: Sequence[Column], answer: Column) -> float:
     """Return how well the words of some texts predict a column, up to 1; 0 if that may be chance."""
     rows = zip(*(text.texts for text in texts), strict=True)
-    words = [
-        sorted({word for cell in row for word in _WORD.findall(cell[:_CHARACTERS_MAX].casefold())})
-        for row in rows
-    ]
+    words = [sorted({word for cell in row for word in _words(cell)}) for row in rows]
     found = _agreement(words, _classes(answer)) if words else 0.0
     return found if found * len(words) ** 0.5 > _STANDARD_ERRORS else 0.0
 
 
+def _words(text: str) -> list[str]:
+    return _WORD.findall(text[:_CHARACTERS_MAX].casefold().replace("_", " "))
+
+
 def _classes(column: Column) -> list[str]:
-    """Group the cells by value, numbers by range, and free text as one. An empty cell is a class."""
+    """Group the cells by value, numbers by range, stock phrases by wording, and free text as one.
+
+    An empty cell is a class.
+    """
     if column.is_numeric and column.distinct > 2 * _RANGES:
         values = [float(t.replace(",", ".")) if is_number(t) else None for t in column.texts]
         bounds = statistics.quantiles([v for v in values if v is not None], n=_RANGES)
         return ["" if value is None else str(bisect_right(bounds, value)) for value in values]
     if column.is_prose and not column.is_categorical:
-        return ["text" if text else "" for text in column.texts]
+        wordings = [_DIGITS.sub("0", text) for text in column.texts]
+        is_stock = len(set(wordings)) <= FEW * len(wordings)
+        return wordings if is_stock else ["text" if text else "" for text in column.texts]
     counts = Counter(column.texts)
     return [text if counts[text] > 1 or not text else "\0rare" for text in column.texts]
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from murmura.swarm.inputs.data.tasks import names
-from murmura.swarm.inputs.data.tasks.prediction import evidence
+from murmura.swarm.inputs.data.tasks.prediction import evidence, spells_out
 from murmura.swarm.inputs.data.tasks.profile import MOST, Column
 
 _CANDIDATES_MAX: Final = 32
@@ -28,6 +28,8 @@ def ranked_answers(columns: Sequence[Column]) -> list[Column]:
 
     def rank(column: Column) -> tuple[float, float]:
         score = evidence([t for t in texts if t is not column], column) + _name_score(column)
+        if source and spells_out(source, column):  # there is nothing to learn
+            score -= 2
         if column.filled_share < MOST:
             score -= 1 - column.filled_share
         if column.is_categorical and (len(texts) < 2 or column.distinct <= _RELATIONS_MAX):
