@@ -43,8 +43,8 @@ def what_to_do(addresses: Iterable[str]) -> str:
     parts = [address.split("/") for address in addresses]
     port = next((part[4] for part in parts if len(part) > 4 and part[3] == "tcp"), "")
     return (
-        f"forward {'TCP port ' + port if port else 'the listening TCP port'} on the router to this machine and pass the public address to `murmura run --announce MULTIADDR`;"
+        "members on another network need one of these: restart with `murmura run --internet`, and use reply codes;"
+        f" or forward {'TCP port ' + port if port else 'the listening TCP port'} on the router to this machine and pass the public address to `murmura run --announce MULTIADDR`;"
         " or use `murmura run --port-map`; or allow IPv6 to this machine in the router; or start `murmura relay` on a small cloud server;"
-        " or restart with `murmura run --public-ip IP` and use reply codes;"
         " or connect the homes with Tailscale or WireGuard (see `murmura help connecting`)"
     )

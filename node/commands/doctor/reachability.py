@@ -61,7 +61,7 @@ def dials(addresses: list[str]) -> Iterator[tuple[str, Finding]]:
         try:
             socket.create_connection((parts[2], int(parts[4])), timeout=_DIAL_S).close()
         except (OSError, ValueError) as error:
-            hint = "check for a firewall; one reachable address is enough"
+            hint = "check that its node is running, and for a firewall; one reachable address is enough"
             yield address, Finding(f"peer {address}", False, str(error), hint)
         else:
             yield address, Finding(f"peer {address}", True, "answers")

@@ -108,7 +108,7 @@ def _advise(machine: Machine, own: Sequence[str], membership: Membership) -> Non
             log.info("If the code fails, ask them to %s.", _USE_RELAY, extra=DISPLAY)
         return
     if not has_router_address(membership.addresses):
-        step = "ask for a fresh invite from `murmura train DATA --internet`"
+        step = "ask them to start their command again with --internet, and to send its invite"
     elif machine.config.internet or machine.config.stun:
         step = f"ask them to {_USE_RELAY}"
     else:

@@ -299,7 +299,7 @@ def _invitation(participation: Participation, *, shows_secret: bool) -> Iterator
     reach = reach_of(invite)
     joiners = possible_joiners(invite, has_tried_internet=participation.machine.config.internet)
     if invite.is_secret and not shows_secret:
-        yield complete_hints(f"`murmura invite` prints the invite for {joiners}.")
+        yield complete_hints(f"`murmura invite` prints the invite for other {joiners}.")
         if join.data:
             yield f"They join with: {join.short_text('INVITE')}"
     else:
