@@ -6,16 +6,11 @@ But fewer of them leave stages and links idle for longer.
 
 from __future__ import annotations
 
-from typing import Final
-
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware
 from murmura.node.stored.forecast.memory import assigned, forecasts, least_need
 from murmura.node.stored.forecast.plan import estimate
 from murmura.protocols.run import RunSpec
-
-_GAIN_MIN: Final = 1.01
-"""Earlier releases cannot join a packed run, so it must be faster."""
 
 
 def with_best_packing(run: RunSpec, hardware: Hardware, nodes: int) -> RunSpec:
@@ -31,7 +26,7 @@ def with_best_packing(run: RunSpec, hardware: Hardware, nodes: int) -> RunSpec:
     fitting = (each for each in table.packings(run) if _fits(each, hardware))
     best = min(fitting, key=seconds, default=run)
     # The forecast omits what even a single pair saves: its padding, and one copy of its prompt.
-    return best if run.objective.reads_pairs or seconds(run) > _GAIN_MIN * seconds(best) else run
+    return best if run.objective.reads_pairs or seconds(best) < seconds(run) else run
 
 
 def _fits(run: RunSpec, hardware: Hardware) -> bool:
