@@ -1,0 +1,1 @@
+"""How much sooner four members reach the reward of one machine with GRPO."""
