@@ -22,6 +22,7 @@ from benchmarks.grpo import figures, work
 from benchmarks.grpo.sums import TEST, VALIDATION
 
 _RATES: Final = (2.5e-4, 5e-4, 1e-3)
+_GROUP_RATES: Final = (5e-4, 1e-3)
 _SWEEP_SEED: Final = 0
 _SWEEP_SUMS: Final = 64
 
@@ -37,7 +38,7 @@ _SWEEP_SUMS: Final = 64
     "--group-rate",
     "group_rates",
     multiple=True,
-    default=[2 * rate for rate in _RATES],
+    default=_GROUP_RATES,
     help="The members' rates to try.",
 )
 @click.option(

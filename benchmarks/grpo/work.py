@@ -25,6 +25,18 @@ from benchmarks.grpo.sums import TRAINING, Sum
 MEMBERS: Final = 4
 _PROMPTS_PER_STEP: Final = 2
 _INVITE_S: Final = 300
+_STRATEGY: Final = murmura.DiLoCo(
+    codec="e3m0",
+    peers_to_start=MEMBERS,
+    local_steps=3,
+    outer_rate=2**0.5,
+    outer_momentum=0.0,
+    early_share=1.0,
+    gather_floor_s=120.0,
+    gather_ceiling_s=300.0,
+)
+"""The outer rate is the one that `total_steps` gives four members. The rounds are fixed, because
+`total_steps` plans them by the clock, and makes spares of members that seem slow on a shared core."""
 
 Result = dict[str, Any]
 
@@ -35,7 +47,7 @@ def alone(seed: int, rate: float, lengths: Sequence[int], unseen: Sequence[Sum])
 
 
 def group(seed: int, rate: float, steps: int, unseen: Sequence[Sum]) -> Result:
-    """Train members that share `steps`, over loopback."""
+    """Train members that take equal shares of `steps`, over loopback."""
     with tempfile.TemporaryDirectory() as folder:
         member = partial(_member, Path(folder), seed, rate, steps, unseen)
         members = _in_processes([partial(member, place) for place in range(MEMBERS)])
@@ -77,15 +89,14 @@ def _member(
 ) -> Result:
     policy = Policy(seed, rate)
     invite = _invite_in(folder / "0.out") if place else None
-    strategy = murmura.DiLoCo(codec="e3m0", peers_to_start=MEMBERS)
     started_s = _cpu_seconds()
     with (folder / f"{place}.out").open("w") as output, contextlib.redirect_stdout(output):
         attached = murmura.attach(
             policy.optimizer,
             invite,
             model=policy.model,
-            strategy=None if place else strategy,
-            total_steps=steps,
+            strategy=None if place else _STRATEGY,
+            steps=steps // MEMBERS,
             state_dir=folder / str(place),
             listen=("/ip4/127.0.0.1/tcp/0",),
         )
