@@ -110,7 +110,10 @@ def _stored(
 def _compare(lone: work.Result, group: work.Result) -> dict[str, Any]:
     members = group["members"]
     seconds = figures.group_seconds(members)
+    steps = max(len(each["training_rewards"]) for each in members)
+    lone_steps = [share * len(lone["training_rewards"]) for share in figures.LENGTHS]
     return figures.speedup(group["reward"], seconds, lone["rewards"], lone["seconds"]) | {
+        "in_steps": figures.speedup(group["reward"], steps, lone["rewards"], lone_steps),
         "lone_rewards": [round(each, 3) for each in lone["rewards"]],
         "lone_seconds": [round(each, 1) for each in lone["seconds"]],
         "group_reward": round(group["reward"], 3),
