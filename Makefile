@@ -99,7 +99,7 @@ NEWEST ?= build/newest
 JOURNEYS ?= -m journey tests/journeys
 test-newest: ## The install test and the main journeys with the newest allowed torch, in the environment NEWEST.
 	$(PYTHON) -m venv --clear $(NEWEST)
-	$(NEWEST)/bin/pip install --quiet -e '.[dev,huggingface,quantization,documents]'
+	$(NEWEST)/bin/pip install --quiet -e '.[dev,huggingface,quantization,documents,digits]'
 	PIP_COMPILE=false $(NEWEST)/bin/python -m benchmarks.first_run --json --any-speed --newest-torch
 	$(NEWEST)/bin/python -m pytest -q $(JOURNEYS)
 
