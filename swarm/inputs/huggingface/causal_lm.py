@@ -109,13 +109,13 @@ class CausalLm(StageModule):
     def packs_rows(self, length: int) -> bool:
         return can_pack(self.network.config, length)
 
-    def adapt_to_cpu(self, spare_bytes: int, *, uses_bfloat16: bool) -> None:
-        if device_of(self).type != "cpu":
-            return
-        if uses_bfloat16:
-            narrow_products(self.network, torch.bfloat16)
-        elif 0 < self.widened_bytes <= _WIDENED_SHARE * spare_bytes and not self.streamed_layers:
+    def use_spare_memory(self, spare_bytes: int) -> None:
+        fits = 0 < self.widened_bytes <= _WIDENED_SHARE * spare_bytes
+        if fits and device_of(self).type == "cpu" and not self.streamed_layers:
             keep_widened(self.network)
+
+    def use_cpu_bfloat16(self) -> None:
+        narrow_products(self.network, torch.bfloat16)
 
     def compilable(self) -> list[nn.Module]:
         """Attention depends on the packing, and compiled code would keep frozen weights widened.

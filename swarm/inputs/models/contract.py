@@ -47,8 +47,11 @@ class StageModule(nn.Module):
         """Tell whether the padding of examples up to this length takes memory only in attention."""
         return False
 
-    def adapt_to_cpu(self, spare_bytes: int, *, uses_bfloat16: bool) -> None:
-        """On a CPU, prepare the weights for their products, in a small part of this much memory."""
+    def use_spare_memory(self, spare_bytes: int) -> None:
+        """Take a small part of this much host memory, if that makes float32 products faster."""
+
+    def use_cpu_bfloat16(self) -> None:
+        """Called in place of `use_spare_memory` on a CPU that trains with bfloat16 products."""
 
     def compilable(self) -> list[nn.Module]:
         """Return the repeated parts that `torch.compile` can trace whole, each by itself."""

@@ -91,7 +91,10 @@ def open_stage(
     hosted.lift_limits()
     hosted.module.fuse()
     hosted.module.adapt_to_gpu(lambda: float16)
-    hosted.module.adapt_to_cpu(spare_bytes, uses_bfloat16=hosted.cpu_bfloat16)
+    if hosted.cpu_bfloat16:
+        hosted.module.use_cpu_bfloat16()
+    else:
+        hosted.module.use_spare_memory(spare_bytes)
     return hosted
 
 

@@ -210,7 +210,7 @@ def test_ample_memory_holds_a_16_bit_base_in_float32_with_the_same_gradient(tmp_
     module = perturbed(build(spec, whole(spec), 0))
     names, (expected, _) = list(dict(module.named_parameters())), gradients(module)
     for times, stays_narrow in ((7, True), (8, False)):
-        module.adapt_to_cpu(times * frozen_bytes(spec, whole(spec)), uses_bfloat16=False)
+        module.use_spare_memory(times * frozen_bytes(spec, whole(spec)))
         assert any(isinstance(p, FrozenWeight) for p in module.parameters()) == stays_narrow
     assert list(dict(module.named_parameters())) == names  # a tied head is listed once
     torch.testing.assert_close(gradients(module)[0], expected)
