@@ -16,6 +16,7 @@ from murmura.moe.trunk.competition import Competition
 from murmura.moe.trunk.gate import XMoeGate
 from murmura.protocols.run import run_from_canonical_bytes_untrusted
 from murmura.protocols.schema import SchemaError
+from testkit.patience import until
 
 pytestmark = pytest.mark.trio
 LISTEN = ("/ip4/127.0.0.1/tcp/0",)
@@ -61,8 +62,13 @@ def test_an_optimizer_that_computes_the_loss_itself_is_refused_by_name() -> None
 def test_server_and_layer_in_one_script_and_what_they_refuse(swarm: murmura.Swarm) -> None:
     with pytest.raises(murmura.NodeError, match="no layer 'other'"):
         murmura.RemoteMixtureOfExperts(swarm, "other")
-    with pytest.raises(murmura.NodeError, match="could not find"):
-        murmura.RemoteMixtureOfExperts(swarm, "ffn", wait_s=0.3)
+
+    def refusal() -> str:
+        with pytest.raises(murmura.NodeError, match=r"could not (join|find)") as raised:
+            murmura.RemoteMixtureOfExperts(swarm, "ffn", wait_s=0.3)
+        return str(raised.value)
+
+    until(lambda: "could not find" in refusal())  # it must first have joined
     with pytest.raises(murmura.NodeError, match="cannot be hosted"):
         murmura.Server(swarm, {"ffn.0.1": nn.Linear(5, 4)}, optimizer=ADAM)
     muon = functools.partial(torch.optim.Muon, lr=0.1)
