@@ -21,8 +21,8 @@ from benchmarks.bounds import judge, report_and_exit
 from benchmarks.grpo import figures, work
 from benchmarks.grpo.sums import TEST, VALIDATION
 
-_RATES: Final = (2.5e-4, 5e-4, 1e-3)
-_GROUP_RATES: Final = (5e-4, 1e-3)
+_RATES: Final = (1.25e-4, 2.5e-4, 5e-4)
+_GROUP_RATES: Final = (5e-4, 1e-3, 2e-3)
 _SWEEP_SEED: Final = 0
 _SWEEP_SUMS: Final = 64
 
