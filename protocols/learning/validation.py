@@ -5,14 +5,15 @@ from __future__ import annotations
 import itertools
 import math
 import statistics
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
-from typing import Annotated, Final
+from functools import cached_property, reduce
+from typing import Annotated, ClassVar, Final
 
 from murmura.protocols.schema import Natural, Size
 
 ENTRIES_MAX: Final = 1024
+_MISSED_MAX: Final = 64
 _PATIENCE: Final = 3
 """Consecutive evaluations that must be worse than the best one."""
 _RELATIVE_RISE_MIN: Final = 0.02
@@ -32,6 +33,14 @@ class Validation:
     loss: float
 
 
+@dataclass(frozen=True, slots=True)
+class Missed:
+    """Steps that a node has skipped by adopting a member's state."""
+
+    after: Natural
+    until: Natural
+
+
 @dataclass(frozen=True)
 class ValidationHistory:
     """The evaluations that one node knows of, oldest first."""
@@ -39,6 +48,8 @@ class ValidationHistory:
     entries: Annotated[tuple[Validation, ...], Size(0, ENTRIES_MAX)] = ()
     diverged_at: Natural | None = None
     """The step at which training diverged, unless it has recovered since."""
+    missed: Annotated[tuple[Missed, ...], Size(0, _MISSED_MAX)] = ()
+    ADDED: ClassVar[tuple[str, ...]] = ("missed",)
 
     def with_entry(self, entry: Validation) -> ValidationHistory:
         """Add a new, finite result. A full history keeps the first, the best and the newest."""
@@ -48,6 +59,26 @@ class ValidationHistory:
         if len(entries) > ENTRIES_MAX:
             del entries[2 if entries[1] == self.best else 1]
         return replace(self, entries=tuple(entries))
+
+    def with_missed(self, after: int, until: int) -> ValidationHistory:
+        """Add skipped steps. A full list keeps its oldest spans, of which the first is a late join."""
+        spans = list(self.missed)
+        if spans and after <= spans[-1].until:
+            last = spans.pop()
+            after, until = min(after, last.after), max(until, last.until)
+        return replace(self, missed=(*spans[: _MISSED_MAX - 1], Missed(after, until)))
+
+    def has_missed(self, step: int) -> bool:
+        """Tell whether only other members may have evaluated this step."""
+        is_skipped = any(span.after < step <= span.until for span in self.missed)
+        return is_skipped and self.loss_at(step) is None
+
+    def completed(self, best: Validation, curve: Iterable[Validation]) -> ValidationHistory:
+        """Add a missed checkpoint, and the higher losses of a member's curve at other missed steps."""
+        missed = {e.step: e for e in curve if e.loss > best.loss and self.has_missed(e.step)}
+        entries = (*self.entries, *(missed | {best.step: best}).values())
+        in_order = sorted(entries, key=lambda entry: entry.step)
+        return reduce(ValidationHistory.with_entry, in_order, replace(self, entries=()))
 
     def until(self, step: int) -> ValidationHistory:
         """Drop the results after `step`."""

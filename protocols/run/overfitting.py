@@ -42,7 +42,7 @@ class Overfitting:
     @property
     def better_step(self) -> int | None:
         """The step of a trained checkpoint to save instead of the final model."""
-        rival = self._rival
+        rival = self.rival
         has_jumped = self._compared is None and bool(self.jump_problem)
         return rival.step if rival and (self.warnings or has_jumped) else None
 
@@ -58,7 +58,7 @@ class Overfitting:
     @property
     def finding(self) -> str:
         """What is known about a trained checkpoint with a lower validation loss, if there is one."""
-        if (rival := self._rival) is None:
+        if (rival := self.rival) is None:
             return ""
         if self._compared:
             return earlier_text(self._compared)
@@ -77,7 +77,8 @@ class Overfitting:
         return self.history.jump_problem(has_owner=bool(self.run.security.owner_key))
 
     @property
-    def _rival(self) -> Validation | None:
+    def rival(self) -> Validation | None:
+        """The checkpoint that may turn out to be the result."""
         return rival_of(self.run, self.history) if self._keeps_best else None
 
     @property
@@ -87,7 +88,7 @@ class Overfitting:
     @property
     def _compared(self) -> Earlier | None:
         earlier = self.answers.earlier if self.answers else None
-        return earlier if earlier and self._rival and earlier.step == self._rival.step else None
+        return earlier if earlier and self.rival and earlier.step == self.rival.step else None
 
     @property
     def _has_rows(self) -> bool:

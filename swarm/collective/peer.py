@@ -318,6 +318,7 @@ class CollectivePeer(WholeModelPeer[events.CollectiveEvent, events.CollectiveEff
         state = self.replica.base
         if self._has_data and self._context.run.evaluates_result:
             await self._evaluate()
+        await self.sync.complete_best(has_data=self._has_data)
         await self._hooks.finished()
         self.sync.final_state = state
         for fragment in range(len(self._rounds)):

@@ -18,7 +18,10 @@ from murmura.protocols.collective.events import (
     StateFailed,
     StateFetched,
 )
+from murmura.protocols.collective.plan import member_name
 from murmura.protocols.collective.policies import Planning
+from murmura.protocols.ids import PeerID
+from murmura.swarm.collective.best_sync import BestSync
 from murmura.swarm.collective.defences.base import Defence
 from murmura.swarm.collective.fetching import Fetcher
 from murmura.swarm.collective.hooks import CollectiveHooks
@@ -32,6 +35,7 @@ from murmura.swarm.runtime.calls import Answer, Incoming
 from murmura.swarm.runtime.calls.endpoints import Endpoint
 from murmura.swarm.runtime.hosting.errors import NonFiniteError
 from murmura.swarm.runtime.resources import Resources
+from murmura.swarm.runtime.state.best_files import BEST
 from murmura.swarm.runtime.state.manifest import CHUNK_BYTES, SMALL_CHUNK_BYTES
 from murmura.swarm.runtime.state.part import Part
 from murmura.swarm.runtime.state.rpcs import STATE
@@ -84,6 +88,9 @@ class StateSync:
             replay=self.replay,
             outer_lock=self._lock,
         )
+        self._best = BestSync(context, resources, replica)
+        self._donor: PeerID | None = None
+        """Of the state that was adopted last."""
         self._parted_at: int | None = None
         """Of the lineage that is being left, until the core has the adopted state."""
         self.final_state: bytes | None = None
@@ -112,6 +119,7 @@ class StateSync:
 
     def wire(self) -> dict[str, Endpoint]:
         wire = STATE.serve(self._answer_state) | LINEAGE.serve(self.lineage.answer)
+        wire |= self._best.wire()
         return wire | (REPLAY.serve(self.replay.answer) if self.replay else {})
 
     async def change(self, change: Callable[[], None]) -> None:
@@ -162,9 +170,21 @@ class StateSync:
         averager.core.rewind(f"{OUTER}/{fragment}")
         self.lineage.adopted(fragment)
         self.repairs += state.repairs
+        self._donor = state.donor
+        self._best.skipped(before.version if parted_at is None else parted_at, history.version)
         await self._hooks.adopted(state.repairs or history.version <= before.version)
         self._parted_at = parted_at
         return True
+
+    async def complete_best(self, *, has_data: bool) -> None:
+        """Ask the last round's members for a missed checkpoint. Our donor may have outlasted them."""
+        names = self._replica.histories[0].members
+        members = [
+            peer
+            for peer in self._core.state.contacts
+            if peer == self._donor or member_name(peer) in names
+        ]
+        await self._best.complete(members, has_data=has_data)
 
     def observe(self, event: CollectiveEvent) -> None:
         """Called after the core has handled an event."""
@@ -199,7 +219,9 @@ class StateSync:
         return await self._snapshots.answer(incoming)
 
     def _part(self, name: str) -> Part | None:
-        """Return a fragment's outer state, as members fetch it."""
+        """Return a fragment's outer state or the best checkpoint, as members fetch them."""
+        if name == BEST:
+            return self._best.part()
         where, _, index = name.partition("/")
         known = where == OUTER and index.isascii() and index.isdigit() and len(index) < 4
         if not known or int(index) >= len(self._replica.fragments) or not self._core.state.ready:

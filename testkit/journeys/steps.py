@@ -7,12 +7,12 @@ MODEL = "HuggingFaceTB/SmolLM2-135M"
 WORDS = ("Dear", "friend,", "the", "apples", "are", "ripe", "and", "geese", "fly", "south", "again")
 
 
-def write_letters(machine, count=80):
+def write_letters(machine):
     """Write `letters/` and return its files. Word order is partly random, so no two windows are alike."""
     rng, files = random.Random(0), [machine.home / "letters" / f"{n}.txt" for n in range(3)]
     files[0].parent.mkdir()
     for file in files:
-        lines = (" ".join([*WORDS, *rng.sample(WORDS, 3)]) + "\n" for _ in range(count))
+        lines = (" ".join([*WORDS, *rng.sample(WORDS, 3)]) + "\n" for _ in range(80))
         file.write_text("".join(lines))
     return files
 

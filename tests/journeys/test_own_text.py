@@ -8,16 +8,13 @@ from testkit.validation import byte_model_loss
 
 pytestmark = pytest.mark.process
 
-LINES = 500
-"""Too many to overfit. The result would then be an earlier checkpoint, which a spare lacks."""
-
 
 @pytest.mark.journey
 def test_two_machines_train_on_a_text_across_a_restart(machines):
     start, join, status, resume, export, generate = commands("docs/connecting.md", "A public run")
     founder, joiner = machines
-    letters = write_letters(founder, LINES)
-    write_letters(joiner, LINES)
+    letters = write_letters(founder)
+    write_letters(joiner)
 
     first = founder.start(start)
     second = joiner.start(join, first.invite())

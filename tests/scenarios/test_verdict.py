@@ -22,6 +22,19 @@ STEPS = 24
 LETTERS = list("qzjxkvwy")
 
 
+def use_misleading_rows(monkeypatch, held_out):
+    """The held-out answers have the taught letters, in another order."""
+
+    def write_data(run, node):
+        for name, count, letters in ("train", 8, LETTERS), ("test", held_out, LETTERS[::-1]):
+            rows = [{"question": f"{name} {n}?", "answer": "".join(letters)} for n in range(count)]
+            write_rows(node.files / f"data/{name}.jsonl", rows)
+        return node.files / "data"
+
+    monkeypatch.setattr(Run, "write_data", write_data)
+    monkeypatch.setattr(general, "expected_words", dict)
+
+
 async def assert_one_result(owner, path, spec, loss):
     """Every command takes the model that `train` has saved, unless it is asked for the last."""
     saved, step = model_hash(path), exported_step(path, spec)
@@ -49,13 +62,6 @@ async def assert_one_result(owner, path, spec, loss):
     ],
 )
 def test_an_overfitted_skill_is_saved_at_its_best_step(monkeypatch, mode, held_out):
-    def write_data(run, node):
-        """The held-out answers have the taught letters, in another order."""
-        for name, count, letters in ("train", 8, LETTERS), ("test", held_out, LETTERS[::-1]):
-            rows = [{"question": f"{name} {n}?", "answer": "".join(letters)} for n in range(count)]
-            write_rows(node.files / f"data/{name}.jsonl", rows)
-        return node.files / "data"
-
     async def scenario(world):
         options = "--stages 2" if mode == "pipeline" else f"--mode {mode}"
         keys = {
@@ -94,8 +100,66 @@ def test_an_overfitted_skill_is_saved_at_its_best_step(monkeypatch, mode, held_o
         await world.until(lambda: owner.exit_code == 0)
         assert "has finished already" in owner.daemon.stdout
 
-    monkeypatch.setattr(Run, "write_data", write_data)
-    monkeypatch.setattr(general, "expected_words", dict)
+    use_misleading_rows(monkeypatch, held_out)
+    play(scenario)
+
+
+@pytest.mark.parametrize(
+    ("mode", "absence"),
+    [
+        pytest.param("collective", "spare", marks=pytest.mark.guard),
+        ("collective", "late"),
+        ("collective", "late, restarted"),
+        ("collective", "owner away"),
+        ("pipeline", "spare"),
+    ],
+)
+def test_a_member_that_missed_the_best_step_saves_the_same_result(monkeypatch, mode, absence):
+    steps = 96
+    kind = Kind(
+        mode=mode,
+        options="--model base --teach skill --batch 2 --lr 0.008"
+        + " --stages 2" * (mode == "pipeline"),
+        keys={
+            "training.passes": None,
+            "training.steps": steps,
+            "training.evaluate_every": 2,
+            "training.evaluation_samples": 2,
+        },
+        base={"num_hidden_layers": 2},
+        layer_s=1.0,
+        speeds=(1.0, 1 / 16 if (mode, absence) == ("collective", "spare") else 1.0),
+    )
+
+    async def scenario(world):
+        run, (owner, friend) = Run(world, kind), map(world.node, "ab")
+        owner.verb, friend.verb = "train", "join"
+        await run.train(owner, "--export a-result --exit-when-done")
+        if mode == "pipeline":
+            await run.join(world.node("c"), owner)
+        if absence != "owner away":
+            await world.until(lambda: owner.step > steps // 2, 3000)
+        await run.join(friend, owner, "--model a-files/first-base -o b-result --exit-when-done")
+        if absence != "spare":
+            await world.until(lambda: friend.progress.samples_trained)
+        if absence == "late, restarted":
+            await friend.stop()
+            friend.start()
+        if absence == "owner away":
+            await owner.stop()
+            await world.until(lambda: friend.is_resting, 3000)
+            owner.start()
+        spec = friend.run or owner.run
+        await world.until(lambda: not (owner.is_running or friend.is_running), 3000)
+        assert (owner.exit_code, friend.exit_code, world.errors) == (0, 0, [])
+        assert exported_step(Path("a-result"), spec) < steps // 2
+        assert model_hash(Path("a-result")) == model_hash(Path("b-result"))
+        absent = owner if absence == "owner away" else friend
+        assert mode == "pipeline" or any("best checkpoint fetched" in line for line in absent.log)
+        await absent.output("export stored")
+        assert model_hash(Path("stored")) == model_hash(Path("a-result"))
+
+    use_misleading_rows(monkeypatch, held_out=6)
     play(scenario)
 
 

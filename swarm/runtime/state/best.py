@@ -7,7 +7,7 @@ checkpoint. Frequent improvements therefore do not make training wait for the di
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -90,6 +90,23 @@ class BestStore:
             entries = self.history.entries
             gone = {e for e in entries if 0 < e.step <= until and e.loss < loss} - retained
             self.history = replace(self.history, entries=tuple(e for e in entries if e not in gone))
+
+    def miss(self, after: int, until: int) -> None:
+        """Note that this node has not seen these steps."""
+        with self._lock:
+            self.history = self.history.with_missed(after, until)
+
+    def adopt(
+        self, part: BestPart, parameters: Mapping[str, Tensor], curve: Iterable[Validation]
+    ) -> bool:
+        """Retain a missed checkpoint and its member's other losses. False unless it is the best."""
+        with self._lock:
+            history = self.history.completed(part.validation, curve)
+            is_best = history.best == part.validation and not self._ignores(part.validation)
+            if is_best and self._folder is not None:
+                self.history = history
+                self._pending = {part: parameters}
+            return self.history is history
 
     def set_diverged(self, step: int | None) -> None:
         with self._lock:
