@@ -8,7 +8,7 @@ import statistics
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property, reduce
-from typing import Annotated, ClassVar, Final
+from typing import Annotated, Final
 
 from murmura.protocols.schema import Natural, Size
 
@@ -49,7 +49,6 @@ class ValidationHistory:
     diverged_at: Natural | None = None
     """The step at which training diverged, unless it has recovered since."""
     missed: Annotated[tuple[Missed, ...], Size(0, _MISSED_MAX)] = ()
-    ADDED: ClassVar[tuple[str, ...]] = ("missed",)
 
     def with_entry(self, entry: Validation) -> ValidationHistory:
         """Add a new, finite result. A full history keeps the first, the best and the newest."""

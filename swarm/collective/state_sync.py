@@ -119,7 +119,7 @@ class StateSync:
 
     def wire(self) -> dict[str, Endpoint]:
         wire = STATE.serve(self._answer_state) | LINEAGE.serve(self.lineage.answer)
-        wire |= self._best.wire()
+        wire |= self._best.validations.wire()
         return wire | (REPLAY.serve(self.replay.answer) if self.replay else {})
 
     async def change(self, change: Callable[[], None]) -> None:
@@ -171,7 +171,8 @@ class StateSync:
         self.lineage.adopted(fragment)
         self.repairs += state.repairs
         self._donor = state.donor
-        self._best.skipped(before.version if parted_at is None else parted_at, history.version)
+        shared_until = before.version if parted_at is None else parted_at
+        self._best.validations.skipped(shared_until, history.version)
         await self._hooks.adopted(state.repairs or history.version <= before.version)
         self._parted_at = parted_at
         return True

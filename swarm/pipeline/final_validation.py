@@ -9,13 +9,14 @@ from __future__ import annotations
 import itertools
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
 
 from murmura.protocols.learning.validation import Validation
 from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.run.missed_best import MissedBest
 from murmura.swarm.mode import CheckpointStore
 from murmura.swarm.pipeline.peer import PipelinePeer
 from murmura.swarm.runtime.calls import CALL_FAILURES, Refusal
@@ -42,6 +43,7 @@ class FinalValidation:
         rng: random.Random,
         checkpoints: CheckpointStore,
         is_deferred: Callable[[], bool],
+        find_missed: Callable[[], Awaitable[MissedBest | None]],
     ) -> None:
         """Wait for the last step, then evaluate on random routes until one succeeds."""
         if not self.pending:
@@ -53,6 +55,8 @@ class FinalValidation:
             self.loss = await _evaluate(peer, rng)
             if self.loss is not None:
                 checkpoints.best.record(Validation(peer.run_spec.training.steps, self.loss))
+                if missed := await find_missed():
+                    checkpoints.best.complete(missed.validation, missed.curve)
                 await checkpoints.save_best()
                 self.pending = False
                 return

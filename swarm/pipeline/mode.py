@@ -31,6 +31,7 @@ from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Record, is_of_history, term_of_step
 from murmura.protocols.run.judging import background_of, loss_limits
+from murmura.protocols.run.missed_best import MissedBest
 from murmura.protocols.run.overfitting import rival_of
 from murmura.protocols.staged_inference.calls import GENERATE_SERVICE
 from murmura.protocols.status.pipeline import PipelineSection, StagesStatus
@@ -84,7 +85,7 @@ from murmura.swarm.pipeline.services import (
     open_peer,
     wire_of,
 )
-from murmura.swarm.pipeline.stage.best import retain_stage, served_part, validation_of
+from murmura.swarm.pipeline.stage.best import retain_stage, served_stage, validation_of
 from murmura.swarm.pipeline.stage.hooks import PeerHooks
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.trainer.data import microbatches_over
@@ -97,6 +98,7 @@ from murmura.swarm.runtime.resources import Resources
 from murmura.swarm.runtime.state.initial import InitialState
 from murmura.swarm.runtime.state.part import Part, PartFacts
 from murmura.swarm.runtime.state.transfer import FetchError
+from murmura.swarm.runtime.state.validations import Validations
 from murmura.swarm.training.answers.final import FinalScore
 
 log = logging.getLogger(__name__)
@@ -160,6 +162,7 @@ class PipelineMode:
         self._complete = False
         """The run's last step is committed."""
         self._held_out: float | None = None
+        self._validations = Validations(context.run, context.checkpoints.best)
         self._final = FinalValidation(wanted=False)
         self._score = FinalScore(
             context.run,
@@ -212,6 +215,7 @@ class PipelineMode:
         return {
             **wire,
             **copies,
+            **self._validations.wire(),
             **(self._auditing.endpoints if self._auditing is not None else {}),
             **(self._rearranging.endpoints if self._rearranging is not None else {}),
             STATE_SERVICE: self._recutter.beside(wire[STATE_SERVICE]),
@@ -649,7 +653,7 @@ class PipelineMode:
             may_replace_history=self._may_replace_history,
             before_step=self._before_step,
             transcript=open_transcript(self._context, resources) if self._spec.audits else None,
-            best_part=functools.partial(served_part, self._context.checkpoints.best),
+            best_part=functools.partial(served_stage, self._context.checkpoints.best),
         )
 
     def _before_step(self, hosted: HostedStage, record: Record) -> None:
@@ -811,8 +815,19 @@ class PipelineMode:
             nursery.start_soon(self._samples.run, self._run, text, client)
             nursery.start_soon(self._score.run, lambda: self._score_answers(text, client))
             await self._final.run(
-                peer, self._context.rng, self._context.checkpoints, self._yields_to_copies
+                peer,
+                self._context.rng,
+                self._context.checkpoints,
+                self._yields_to_copies,
+                functools.partial(self._find_missed_best, peer),
             )
+
+    async def _find_missed_best(self, peer: PipelinePeer) -> MissedBest | None:
+        assert self._resources is not None
+        view = peer.ledger.view
+        hosts = (host.peer for stage in range(self._spec.stages) for host in view.replicas(stage))
+        others = [host for host in hosts if host != peer.me]
+        return await self._validations.find_missed(self._resources.caller, others)
 
     def _yields_to_copies(self) -> bool:
         return self._is_guest_spare and self._copies is not None and self._copies.is_finishing
@@ -824,14 +839,14 @@ class PipelineMode:
 
     async def _score_answers(self, text: RunText, client: GenerationClient) -> Answers | None:
         """The score's time is limited, so it starts once the stages have no other work."""
-        if self._is_guest_spare:
-            return None
         while self._final.pending or self._awaits_audit:  # noqa: ASYNC110 - polls
             await trio.sleep(_POLL_S)
-        if self._is_secured and not self._is_disputed:
-            await self._context.before_score()
         checkpoints = self._context.checkpoints
         rival = rival_of(self._run, checkpoints.best.history) if checkpoints.enabled else None
+        if self._is_guest_spare and rival is None:  # with a rival, the score chooses its result
+            return None
+        if self._is_secured and not self._is_disputed:
+            await self._context.before_score()
         return await score_answers(self._run, text, client, self._times.whole_run_s, rival)
 
     def _syncing(self, reason: str) -> None:
@@ -922,7 +937,10 @@ class PipelineMode:
         is_current = self._peer is not None and self._peer.ledger.record == record
         if is_current and not record.commits_step:
             store.rewind(record.step)
-        if (validation := validation_of(record)) is not None:
+        validation = validation_of(record)
+        known = store.history.entries[-1].step if store.history.entries else 0
+        self._validations.skipped(known, (validation.step if validation else record.step) - 1)
+        if validation is not None:
             store.record(validation)
 
     def _judge(self, record: Record) -> None:

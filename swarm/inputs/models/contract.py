@@ -53,6 +53,17 @@ class StageModule(nn.Module):
     def use_cpu_bfloat16(self) -> None:
         """Called in place of `use_spare_memory` on a CPU that trains with bfloat16 products."""
 
+    def speed_up(
+        self, may_round: Callable[[], bool], *, cpu_bfloat16: bool, spare_bytes: int
+    ) -> None:
+        """Apply the hooks above to a module that is to train."""
+        self.fuse()
+        self.adapt_to_gpu(may_round)
+        if cpu_bfloat16:
+            self.use_cpu_bfloat16()
+        else:
+            self.use_spare_memory(spare_bytes)
+
     def compilable(self) -> list[nn.Module]:
         """Return the repeated parts that `torch.compile` can trace whole, each by itself."""
         return []

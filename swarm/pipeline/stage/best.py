@@ -7,19 +7,14 @@ copy, because it remains the stages' state.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Final
-
-from torch import Tensor
 
 from murmura.protocols.learning.validation import Validation
 from murmura.protocols.pipeline.view import Record
 from murmura.swarm.pipeline.stage.model import HostedStage
 from murmura.swarm.pipeline.stage.parts import part_name
-from murmura.swarm.runtime.calls import Refusal
-from murmura.swarm.runtime.state.best import BestStore
+from murmura.swarm.runtime.state.best import BestStore, served_part
 from murmura.swarm.runtime.state.best_files import BestPart
-from murmura.swarm.runtime.state.checkpoint import CheckpointRefusedError
 from murmura.swarm.runtime.state.part import Part
 
 BEST_PREFIX: Final = "best/"
@@ -45,16 +40,7 @@ def wire_name(part: BestPart) -> str:
     return f"{BEST_PREFIX}{part.name}/{part.validation.step}/{part.validation.loss!r}"
 
 
-def served_part(store: BestStore, name: str) -> Part | None:
+def served_stage(store: BestStore, name: str) -> Part | None:
     """Return the retained stage that a peer asks for, if this node has it."""
     part = next((part for part in store.parts if wire_name(part) == name), None)
-    if part is None:
-        return None
-
-    def snapshot() -> tuple[int, Mapping[str, Tensor]]:
-        try:
-            return part.validation.step, store.load(part)
-        except CheckpointRefusedError as error:
-            raise Refusal("not-here", "this node's copy of the stage is unreadable") from error
-
-    return Part(name, part.validation.step, snapshot, load=lambda tensors: None)
+    return served_part(store, part, name) if part else None

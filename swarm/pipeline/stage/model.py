@@ -89,12 +89,9 @@ def open_stage(
     if cpu_bfloat16:
         hosted.cpu_bfloat16 = choose_cpu_bfloat16(run, hosted, spare_bytes, staged=True)
     hosted.lift_limits()
-    hosted.module.fuse()
-    hosted.module.adapt_to_gpu(lambda: float16)
-    if hosted.cpu_bfloat16:
-        hosted.module.use_cpu_bfloat16()
-    else:
-        hosted.module.use_spare_memory(spare_bytes)
+    hosted.module.speed_up(
+        lambda: float16, cpu_bfloat16=hosted.cpu_bfloat16, spare_bytes=spare_bytes
+    )
     return hosted
 
 

@@ -14,15 +14,17 @@ from typing import TYPE_CHECKING, Final
 
 from murmura.protocols.ids import RunID
 from murmura.protocols.learning.validation import Validation, ValidationHistory
+from murmura.swarm.runtime.calls import Refusal
 from murmura.swarm.runtime.state.best_files import (
     BEST,
+    WHOLE_MODEL,
     BestPart,
     read_history,
     scan_best,
     write_history,
 )
 from murmura.swarm.runtime.state.checkpoint import Checkpoint, CheckpointRefusedError, delete
-from murmura.swarm.runtime.state.part import PartFacts
+from murmura.swarm.runtime.state.part import Part, PartFacts
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -96,17 +98,25 @@ class BestStore:
         with self._lock:
             self.history = self.history.with_missed(after, until)
 
-    def adopt(
-        self, part: BestPart, parameters: Mapping[str, Tensor], curve: Iterable[Validation]
+    def complete(
+        self,
+        best: Validation,
+        curve: Iterable[Validation],
+        model: Mapping[str, Tensor] | None = None,
     ) -> bool:
-        """Retain a missed checkpoint and its member's other losses. False unless it is the best."""
+        """Add a missed evaluation and a member's other losses. Return False unless it is the best.
+
+        Args:
+          model: its parameters, unless the stages' hosts keep them.
+        """
         with self._lock:
-            history = self.history.completed(part.validation, curve)
-            is_best = history.best == part.validation and not self._ignores(part.validation)
-            if is_best and self._folder is not None:
-                self.history = history
-                self._pending = {part: parameters}
-            return self.history is history
+            history = self.history.completed(best, curve)
+            if history.best != best or self._ignores(best):
+                return False
+            self.history = history
+            if model is not None and self._folder is not None:
+                self._pending = {BestPart(WHOLE_MODEL, best): model}
+            return True
 
     def set_diverged(self, step: int | None) -> None:
         with self._lock:
@@ -212,3 +222,15 @@ class BestStore:
             delete(stored[part])
             with self._lock:
                 self._stored.pop(part, None)
+
+
+def served_part(store: BestStore, part: BestPart, name: str) -> Part:
+    """Return retained parameters, as the `state` service offers them under this name."""
+
+    def snapshot() -> tuple[int, Mapping[str, Tensor]]:
+        try:
+            return part.validation.step, store.load(part)
+        except CheckpointRefusedError as error:
+            raise Refusal("not-here", "this node cannot read its best checkpoint") from error
+
+    return Part(name, part.validation.step, snapshot, load=lambda tensors: None)

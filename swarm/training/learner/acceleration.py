@@ -67,12 +67,11 @@ class Acceleration:
         if isinstance(module, StageModule):
             if wanted.fused:
                 hosted.fuse_optimizer()
-                module.fuse()
-                module.adapt_to_gpu(self._evaluates_in_float16)
-                if self._cpu_bfloat16:
-                    module.use_cpu_bfloat16()
-                else:
-                    module.use_spare_memory(spare_bytes or 0)
+                module.speed_up(
+                    self._evaluates_in_float16,
+                    cpu_bfloat16=self._cpu_bfloat16,
+                    spare_bytes=spare_bytes or 0,
+                )
             has_room = has_room_for(_COMPILER_BYTES, spare_bytes)
             # torch's compiler for Apple GPUs is a prototype.
             if wanted.compile and has_room and self._device.type != MPS:

@@ -16,10 +16,7 @@ _GIVES_AWAY: Final = 0.15
 """A column that is filled in half of the rows of the commonest of three labels reaches 0.2."""
 _STANDARD_ERRORS: Final = 2
 _RANGES: Final = 8
-_CHARACTERS_MAX: Final = 600
 _DIGITS: Final = re.compile(r"\d+")
-_WORD: Final = re.compile(r"[^\W\u2e80-\u9fff]+|\w")
-"""Chinese and Japanese have no spaces, so each of their characters counts as a word."""
 
 
 def gives_away(column: Column, answer: Column) -> bool:
@@ -40,7 +37,7 @@ def spells_out(text: Column, answer: Column) -> bool:
     """Tell whether a text nearly always has the words of its row's class, and rarely another's."""
     if not (text.is_prose and answer.is_categorical):
         return False
-    cells, labels = ([f" {' '.join(_words(t))} " for t in c.texts] for c in (text, answer))
+    cells, labels = ([f" {' '.join(words)} " for words in c.words] for c in (text, answer))
     own = statistics.fmean(label in cell for cell, label in zip(cells, labels, strict=True))
     other = [b in cell for cell, a, b in zip(cells, labels, labels[1:], strict=False) if a != b]
     return own >= MOST and sum(other) <= FEW * len(other)
@@ -56,14 +53,10 @@ def determines(inputs: Sequence[Column], answer: Column) -> bool:
 
 def evidence(texts: Sequence[Column], answer: Column) -> float:
     """Return how well the words of some texts predict a column, up to 1; 0 if that may be chance."""
-    rows = zip(*(text.texts for text in texts), strict=True)
-    words = [sorted({word for cell in row for word in _words(cell)}) for row in rows]
+    rows = zip(*(text.words for text in texts), strict=True)
+    words = [sorted({word for cell in row for word in cell}) for row in rows]
     found = _agreement(words, _classes(answer)) if words else 0.0
     return found if found * len(words) ** 0.5 > _STANDARD_ERRORS else 0.0
-
-
-def _words(text: str) -> list[str]:
-    return _WORD.findall(text[:_CHARACTERS_MAX].casefold().replace("_", " "))
 
 
 def _classes(column: Column) -> list[str]:

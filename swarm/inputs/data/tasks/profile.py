@@ -20,6 +20,9 @@ FEW: Final = 0.1
 PASSAGE_BYTES: Final = 80
 _PHRASE_BYTES: Final = 12
 _PARSED_CELLS: Final = 50
+_CHARACTERS_MAX: Final = 600
+_WORD: Final = re.compile(r"[^\W\u2e80-\u9fff]+|\w")
+"""Chinese and Japanese have no spaces, so each of their characters counts as a word."""
 _DATE_OR_URL: Final = re.compile(
     r"https?://\S+|\d\d?:\d\d:[\d.,]+|\d{1,4}([-/.])\w{1,3}\1\d{2,4}([ T][\d:.+ APMZ-]+)?"
     r"|(\w{3},? ){1,2}[\w ]{1,12} \d\d:\d\d:\d\d[\w +-]{0,12}"
@@ -43,6 +46,12 @@ class Column:
     def length(self) -> float:
         """In UTF-8, so that Chinese counts about as much as English."""
         return statistics.median(len(text.encode(errors="replace")) for text in self._filled)
+
+    @cached_property
+    def words(self) -> list[list[str]]:
+        """Those at the start of each cell, in lower case."""
+        starts = (text[:_CHARACTERS_MAX].casefold().replace("_", " ") for text in self.texts)
+        return [_WORD.findall(start) for start in starts]
 
     @cached_property
     def varies(self) -> bool:
