@@ -31,6 +31,8 @@ EXPORTED_RUN: Final = ContextVar("exported_run", default="")
 IS_TRAIN: Final = ContextVar("is_train", default=False)
 """The current command is `murmura train`, which has the options of `new` and `run`."""
 _CREATING: Final = re.compile(r"^murmura (?:new|run) (?:PATH|TEXT)(?!.*--join)(.*?)(?: > \S+)?$")
+_CHOOSING_COLUMNS: Final = re.compile(r"murmura new PATH (--(?:\w+-)?column=.*)")
+_COLUMN_FLAG: Final = re.compile(r"--((prompt|answer|rejected)-)?column(=.*)?")
 
 
 def complete_hints(message: str) -> str:
@@ -45,6 +47,8 @@ def complete_hints(message: str) -> str:
 
 def complete_command(command: str) -> str:
     """Append the flags with which this process's command line has selected its node and run."""
+    if (choice := _CHOOSING_COLUMNS.fullmatch(command)) and (creating := _creating_command()):
+        return f"{creating} {choice[1]}"
     if IS_TRAIN.get():
         command = _CREATING.sub(r"murmura train DATA\1", command)
     if _NEEDS_NO_NODE.match(command) or _FOR_OTHER_MACHINES.match(command):
@@ -59,6 +63,20 @@ def complete_command(command: str) -> str:
         values |= {flag: '""' for flag in _RUN_FLAGS if typed.get(flag) == ""}
     missing = (f"{flag} {value}" for flag, value in values.items() if flag not in words)
     return " ".join([command, *missing])
+
+
+def _creating_command() -> str:
+    """Return the user's `new` or `train` without its columns; empty if it cannot be shown as typed."""
+    kept = ["murmura"]
+    arguments = iter(sys.argv[1:])
+    for argument in arguments:
+        if not _COLUMN_FLAG.fullmatch(argument):
+            kept.append(argument)
+        elif "=" not in argument:
+            next(arguments, None)
+    line = shlex.join(kept)
+    can_extend = kept[1:2] in (["new"], ["train"]) and "--" not in kept
+    return line if can_extend and shown(line) == line and "`" not in line else ""
 
 
 def _flags(arguments: Sequence[str]) -> Iterator[tuple[str, str]]:

@@ -90,3 +90,21 @@ def test_an_error_has_complete_hints(typed, tmp_path, capsys):
     typed(f"amend --state-dir {tmp_path}")
     run(sys.argv[1:])
     assert f"`murmura run --state-dir {tmp_path}` starts one" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("line", "start"),
+    [
+        ("new a.csv --model m", "new a.csv --model m"),
+        ("train 'my rows.csv' --model=m -o out", "train 'my rows.csv' --model=m -o out"),
+        ("train --prompt-column x a.csv --answer-column=y --column z", "train a.csv"),
+        ("new 'a`b.csv'", "new PATH"),
+        ("new 'a\x1b[2J.csv'", "new PATH"),
+        ("new -- -a.csv", "new PATH"),
+        ("run a.csv --model m", "new PATH"),
+    ],
+)
+def test_advice_on_columns_repeats_the_typed_command(typed, line, start):
+    typed(line)
+    columns = "--prompt-column='the text' --answer-column=label"
+    assert complete_hints(f"use `murmura new PATH {columns}`") == f"use `murmura {start} {columns}`"

@@ -54,6 +54,8 @@ def table(prompt, answer="On shelf {}."):
         (table("Create account type {}"), "facts"),
         (table("Lamp {} came late.", "Die Lampe {} kam spät."), "skill"),
         (table("Where is lamp {}?", "Wo ist Lampe {}?"), "skill"),
+        (table("Since Monday my lamp {} flickers, so what can I do?", "Lamp {} flickers"), "skill"),
+        (table("Since Monday my lamp {} flickers, so what can I do?", "Replace lamp {}."), "facts"),
         (table("Where is lamp {}?", "On shelf {}. Anything else?"), "facts"),
         (
             table("Ada: Lamp {0}?\nBen: {0} is sold.\nAda: Oh, {0}.", "Ben has sold lamp {}."),

@@ -35,6 +35,7 @@ _RECALL: Final = re.compile(r"(?i)(please )?(tell|explain|describe|define|i|my)\
 """These begin a FAQ's entries as well."""
 _ASKING: Final = re.compile(r"(?i)(wh(o|at|en|ere|y|ich)|how|can|do|does|is|are)\b")
 _QUESTION_COLUMN: Final = re.compile("(question|query|q|term)s?")
+_REPEATED_SHARE: Final = 0.75
 _INSTRUCTION_SHARE: Final = 0.25
 """Sets of instructions have many plain questions, whereas a FAQ has hardly any instructions."""
 
@@ -104,10 +105,19 @@ class GoalGuess:
 def _is_query(prompt: str, answer: str) -> bool:
     """Facts need evidence: a question, a request for help, or a term. A dialogue is none of them."""
     is_rewritten = has_question(answer) and len(sentences_in(answer)) <= len(sentences_in(prompt))
-    if is_rewritten or len([line for line in prompt.splitlines() if line.strip()]) > _LINES_MAX:
+    lines = [line for line in prompt.splitlines() if line.strip()]
+    if is_rewritten or _abridges(answer, prompt) or len(lines) > _LINES_MAX:
         return False
     is_term = _letters(prompt) <= _TERM_LETTERS_MAX and not prompt.endswith(SENTENCE_ENDS)
     return is_term or has_question(prompt) or bool(_RECALL.match(prompt) or _ASKING.match(prompt))
+
+
+def _abridges(answer: str, prompt: str) -> bool:
+    """A summary repeats a part of the prompt's words, whereas a fact adds some."""
+    said, asked = (re.findall(r"\w+", text.casefold()) for text in (answer, prompt))
+    known = set(asked)
+    repeated = sum(word in known for word in said)
+    return 1 < len(said) <= len(asked) / 2 and repeated >= _REPEATED_SHARE * len(said)
 
 
 def _letters(text: str) -> int:
