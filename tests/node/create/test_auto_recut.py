@@ -10,13 +10,13 @@ from tests.node.create.recorded import fixed_machine, write_inputs
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("stages", "recuts"), [(0, True), (2, False)])
+@pytest.mark.parametrize(("stages", "recuts"), [(0, True), (3, False)])
 def test_only_stages_that_train_has_chosen_may_change(stages, recuts, tmp_path):
     choices = Choices(
         model="large",
         rank=16,
         base_bits=16,
-        memory=(3 * 10**9,),
+        memory=(2 * 10**9,),  # too little for streaming
         stages=stages,
         may_add_stages=True,
         no_owner=False,
