@@ -73,9 +73,9 @@ class HuggingFaceKind(ModelKind[HuggingFaceSpec]):
         """Runs without `base_bits` also keep a 16-bit base in 16 bits. The size of its files shows it."""
         spec = self.spec
         is_plain = spec.base_bits == 32 and not spec.nf4_parameters
-        if spec.lora and is_plain and spec.folder and not spec.hub:
+        if spec.lora and is_plain and spec.folder and not (spec.hub and is_partial(self._folder)):
             with suppress(OSError, DataError):
-                files = weight_files(self._folder, spec.files, partial=True)
+                files = weight_files(self._folder, spec.files, partial=not spec.hub)
                 if 0 < sum(file.stat().st_size for file in files) < 2.1 * spec.parameters:
                     return replace(spec, base_bits=16)
         return spec
