@@ -100,6 +100,14 @@ def serving(
                 else:
                     self._start(404, 0)
 
+        def do_HEAD(self) -> None:
+            file = folder / unquote(self.path).removeprefix(f"{files}/resolve/{COMMIT}/")
+            if hub.is_down or not file.is_relative_to(folder) or not file.exists():
+                self._start(503 if hub.is_down else 404, 0)
+            else:
+                headers = {"X-Repo-Commit": COMMIT, "ETag": sha256_of(file)}
+                self._start(200, file.stat().st_size, headers)
+
         def _send_page(self) -> None:
             hub.listing_tokens.append("Authorization" in self.headers)
             start = int(self.path.partition("cursor=")[2] or 0)

@@ -39,23 +39,32 @@ def snapshot_folder(repository: HubRepository) -> Path:
     return _repository_folder(repository) / "snapshots" / repository.revision
 
 
-def fetch_model(name: str, patterns: Sequence[str], client: HubClient) -> Path:
-    """Return the directory with a model's newest matching files. Raises HubError, OSError."""
+def fetch_model(name: str, patterns: Sequence[str], client: HubClient, commit: str = "") -> Path:
+    """Return the directory with a model's newest matching files. Raises HubError, OSError.
+
+    Args:
+      commit: the newest one, if the caller has resolved and checked it.
+    """
+    repository = HubRepository("model", name, commit, client=client)
     if client.meter is None:
         from huggingface_hub import snapshot_download
 
-        return Path(
-            client.request(name, lambda: snapshot_download(name, allow_patterns=list(patterns)))
+        fetch = partial(
+            snapshot_download, name, revision=commit or None, allow_patterns=[*patterns]
         )
-    repository = HubRepository("model", name, "", client=client).pinned()
-    for file in repository.files(recursive=any("/" in each for each in patterns)).values():
-        if any(fnmatchcase(file.name, pattern) for pattern in patterns):
-            fetch_file(repository, file)
-    branch = _repository_folder(repository) / "refs" / "main"
-    branch.parent.mkdir(parents=True, exist_ok=True)
-    with replacing(branch) as target:
-        write_all(target, repository.revision.encode())
-    return snapshot_folder(repository)
+        folder = Path(client.request(name, fetch))
+    else:
+        repository = repository if commit else repository.pinned()
+        for file in repository.files(recursive=any("/" in each for each in patterns)).values():
+            if any(fnmatchcase(file.name, pattern) for pattern in patterns):
+                fetch_file(repository, file)
+        folder = snapshot_folder(repository)
+    if repository.revision:  # the library records a branch only if it has resolved that itself
+        branch = _repository_folder(repository) / "refs" / "main"
+        branch.parent.mkdir(parents=True, exist_ok=True)
+        with replacing(branch) as target:
+            write_all(target, repository.revision.encode())
+    return folder
 
 
 def fetch_file(repository: HubRepository, file: NamedFile) -> Path:

@@ -35,7 +35,8 @@ def download_model(
     names = [path.name.removesuffix(SPARSE_SUFFIX) for path in weights]
     folder = snapshot_folder(model.repository)
     with hashing_on_arrival([] if cached else [folder / each for each in names]):
-        return download(name, patterns=(*SMALL_FILES, *names), client=client)
+        commit = model.repository.revision
+        return download(name, patterns=(*SMALL_FILES, *names), client=client, commit=commit)
 
 
 def _checked_weights(model: HubModel, check: Callable[[Path], None]) -> list[Path]:

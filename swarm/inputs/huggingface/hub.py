@@ -44,14 +44,18 @@ def is_hub_name(place: str) -> bool:
 
 @using_libraries()
 def download(
-    name: str, *, patterns: Sequence[str] = _RUN_FILES, client: HubClient | None = None
+    name: str,
+    *,
+    patterns: Sequence[str] = _RUN_FILES,
+    client: HubClient | None = None,
+    commit: str = "",
 ) -> Path:
     """Return a model's directory, downloading it unless it is in the Hub cache. Raises DataError.
 
     By default, fetches the files that a run reads. Tokens and mirrors come from the Hub's own settings.
     """
     try:
-        return fetch_model(name, patterns, client or HubClient())
+        return fetch_model(name, patterns, client or HubClient(), commit)
     except (HubError, OSError) as error:
         return cached_after(error, name)
 

@@ -1,6 +1,11 @@
 """A whole model is checked before its weights are downloaded."""
 
+from dataclasses import replace
+from unittest import mock
+
 import pytest
+from huggingface_hub import snapshot_download
+from safetensors.torch import load_file, save_file
 
 from murmura.node.commands.create.hub import model_on_disk
 from murmura.node.errors import ConfigError
@@ -8,9 +13,11 @@ from murmura.protocols.run.files import digest_of
 from murmura.swarm.inputs.files.hub_model import HubModel
 from murmura.swarm.inputs.files.weights import header_span
 from murmura.swarm.inputs.huggingface.hub import find_revision
-from murmura.swarm.inputs.model_files.folder import files_in
+from murmura.swarm.inputs.kinds.models.registry import model_kind
+from murmura.swarm.inputs.model_files.folder import PARTIAL_LIST, files_in
 from testkit.fakes.local_hub import COMMIT, MODEL
 from testkit.swarm.data.corpus.runs import faq, new, write_rows
+from testkit.swarm.huggingface.folders import make_folder
 from testkit.swarm.huggingface.published import update_json
 from testkit.swarm.huggingface.quantized import make_fp8, make_nf4
 
@@ -36,6 +43,27 @@ def test_exactly_the_indexed_shards_are_downloaded_once(tmp_path, serve):
     (find_revision(MODEL, COMMIT) / "scales.safetensors").unlink()
     with pytest.raises(ConfigError, match="could be downloaded"):
         fetch()
+
+
+def test_the_commit_that_was_checked_is_downloaded_and_then_found_offline(tmp_path, serve):
+    hub = serve(make_fp8(tmp_path / "source"), kind="model")
+    with mock.patch("huggingface_hub.snapshot_download", wraps=snapshot_download) as fetching:
+        folder = model_on_disk(MODEL)
+    online = [call for call in fetching.mock_calls if not call.kwargs.get("local_files_only")]
+    assert [call.kwargs["revision"] for call in online] == [COMMIT]
+    hub.is_down = True
+    assert model_on_disk(MODEL, say=lambda _: None) == folder
+
+
+def test_a_whole_16_bit_model_from_the_hub_is_forecast_as_it_is_stored(tmp_path):
+    source = make_folder(tmp_path / "source")
+    weights = source / "model.safetensors"
+    save_file({name: each.bfloat16() for name, each in load_file(weights).items()}, weights)
+    data = write_rows(tmp_path / "faq.jsonl", faq(12))
+    model = replace(new(data, source, rank=2, base_bits=32).model, hub=MODEL, revision=COMMIT)
+    assert model_kind(model).as_stored().base_bits == 16
+    (source / PARTIAL_LIST).touch()
+    assert model_kind(model).as_stored().base_bits == 32
 
 
 @pytest.mark.parametrize(
