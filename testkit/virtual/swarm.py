@@ -38,6 +38,7 @@ from murmura.swarm.runtime.calls.endpoints import Endpoints
 from murmura.swarm.runtime.resources import Resources
 from murmura.swarm.training.learner.task import Task, open_task
 from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.keeper import NothingKept
 from testkit.fakes.signer import SeededSigner
 from testkit.virtual.machine import TimedLearner, VirtualThread, run_inline
 
@@ -150,9 +151,7 @@ class Swarm:
         guard = Guard()
         rates = Rates(upload_bytes_per_s=machine.upload_bytes_s)
         shared: dict[str, Any] = {"run_key": None, "guard": guard, "rates": rates}
-        unused: dict[str, Any] = dict.fromkeys(
-            ("directory", "lifecycle", "checkpoints", "founding")
-        )
+        unused: dict[str, Any] = dict.fromkeys(("directory", "lifecycle", "founding"))
         context = RunContext(
             run=run,
             signer=signer,
@@ -164,6 +163,7 @@ class Swarm:
             rng=rng,
             unix_s=trio.current_time,
             contributions=ledger,
+            checkpoints=cast("Any", NothingKept()),
             **shared,
             **unused,
         )

@@ -40,6 +40,7 @@ from murmura.swarm.training.learner.learner import Learner
 from murmura.swarm.training.learner.task import open_task
 from testkit import virtual_time
 from testkit.fakes.host import MemoryNetwork
+from testkit.fakes.keeper import NothingKept
 from testkit.fakes.signer import SeededSigner
 from testkit.patience import PATIENCE_S
 
@@ -148,7 +149,7 @@ class Swarm:
             founding=lambda: None,
             folder=self.folder,
             lifecycle=None,  # type: ignore[arg-type]
-            checkpoints=None,  # type: ignore[arg-type]
+            checkpoints=NothingKept(),  # type: ignore[arg-type]
             refuses_work=lambda: None,
             rng=random.Random(seed),
             unix_s=lambda: 1e9,
