@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from typing import Final
 
+import trio
 from torch import Tensor
 
 from murmura.protocols.ids import PeerID
@@ -23,6 +25,9 @@ from murmura.swarm.runtime.state.validations import Validations
 
 log = logging.getLogger(__name__)
 
+_PAUSES_S: Final = (0.0, 2.0, 8.0, 30.0, 60.0)
+"""Before each attempt. They are few, so that a member who only claims a checkpoint delays little."""
+
 
 class BestSync:
     def __init__(self, context: RunContext, resources: Resources, replica: Replica) -> None:
@@ -39,11 +44,16 @@ class BestSync:
             return None
         return served_part(self._store, BestPart(WHOLE_MODEL, best), BEST)
 
-    async def complete(self, members: Iterable[PeerID], *, has_data: bool) -> None:
+    async def complete(self, members: Sequence[PeerID], *, has_data: bool) -> None:
         """After the last evaluation, fetch any missed checkpoint that may be the run's result."""
-        found = await self.validations.find_missed(self._resources.caller, members)
-        if found and (tensors := await self._download(found)):
-            await self._resources.compute.run_own(self._keep, found, tensors, has_data)
+        for pause_s in _PAUSES_S:
+            await trio.sleep(pause_s)
+            found = await self.validations.find_missed(self._resources.caller, members)
+            if found is None:
+                return
+            if tensors := await self._download(found):
+                await self._resources.compute.run_own(self._keep, found, tensors, has_data)
+                return
 
     async def _download(self, found: MissedBest) -> Mapping[str, Tensor] | None:
         step = found.validation.step
@@ -62,9 +72,7 @@ class BestSync:
         """Store the checkpoint with the loss that it has here. On the compute thread."""
         learner = self._replica.learner
         vector = spool.clone(self._replica.outer.parameters, self._folder)
-        views = learner.layout.views(vector)
-        for name, view in views.items():
-            spool.copy_into(view, tensors[name])
+        views = learner.layout.views(learner.layout.fill(vector, tensors))
         best = found.validation
         if has_data and learner.evaluator:
             best = replace(best, loss=learner.evaluator.evaluate_on(vector).loss)

@@ -14,6 +14,7 @@ from typing import Final
 
 import trio
 
+from murmura.protocols.ids import PeerID
 from murmura.protocols.learning.validation import Validation
 from murmura.protocols.pipeline.settings import pipeline_of
 from murmura.protocols.run.missed_best import MissedBest
@@ -43,7 +44,7 @@ class FinalValidation:
         rng: random.Random,
         checkpoints: CheckpointStore,
         is_deferred: Callable[[], bool],
-        find_missed: Callable[[], Awaitable[MissedBest | None]],
+        find_missed: Callable[[list[PeerID]], Awaitable[MissedBest | None]],
     ) -> None:
         """Wait for the last step, then evaluate on random routes until one succeeds."""
         if not self.pending:
@@ -55,13 +56,18 @@ class FinalValidation:
             self.loss = await _evaluate(peer, rng)
             if self.loss is not None:
                 checkpoints.best.record(Validation(peer.run_spec.training.steps, self.loss))
-                if missed := await find_missed():
+                if missed := await find_missed(_other_hosts(peer)):
                     checkpoints.best.complete(missed.validation, missed.curve)
                 await checkpoints.save_best()
                 self.pending = False
                 return
             self.pending = attempt < _PENDING_ATTEMPTS
             await trio.sleep(min(attempt * _PAUSE_S, _PAUSE_MAX_S))
+
+
+def _other_hosts(peer: PipelinePeer) -> list[PeerID]:
+    stages = map(peer.ledger.view.replicas, range(pipeline_of(peer.run_spec).stages))
+    return [host.peer for replicas in stages for host in replicas if host.peer != peer.me]
 
 
 async def _evaluate(peer: PipelinePeer, rng: random.Random) -> float | None:

@@ -31,7 +31,6 @@ from murmura.protocols.pipeline.settings import PipelineSpec, pipeline_of
 from murmura.protocols.pipeline.term import shown
 from murmura.protocols.pipeline.view import Record, is_of_history, term_of_step
 from murmura.protocols.run.judging import background_of, loss_limits
-from murmura.protocols.run.missed_best import MissedBest
 from murmura.protocols.run.overfitting import rival_of
 from murmura.protocols.staged_inference.calls import GENERATE_SERVICE
 from murmura.protocols.status.pipeline import PipelineSection, StagesStatus
@@ -810,6 +809,7 @@ class PipelineMode:
         self._tokens_per_sample = dataset.mean_length
         peer.shell.prefetch = Prefetch(self._context.source, self._run)
         peer.train_on(dataset)
+        assert self._resources is not None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(peer.follow_data, peer.shell.prefetch)
             nursery.start_soon(self._samples.run, self._run, text, client)
@@ -819,15 +819,8 @@ class PipelineMode:
                 self._context.rng,
                 self._context.checkpoints,
                 self._yields_to_copies,
-                functools.partial(self._find_missed_best, peer),
+                functools.partial(self._validations.find_missed, self._resources.caller),
             )
-
-    async def _find_missed_best(self, peer: PipelinePeer) -> MissedBest | None:
-        assert self._resources is not None
-        view = peer.ledger.view
-        hosts = (host.peer for stage in range(self._spec.stages) for host in view.replicas(stage))
-        others = [host for host in hosts if host != peer.me]
-        return await self._validations.find_missed(self._resources.caller, others)
 
     def _yields_to_copies(self) -> bool:
         return self._is_guest_spare and self._copies is not None and self._copies.is_finishing

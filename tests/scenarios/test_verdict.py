@@ -9,6 +9,8 @@ import trio
 
 from murmura.node.daemon.completion.job import Job
 from murmura.node.stored.exports.destination import exported_step
+from murmura.swarm.collective import best_sync
+from murmura.swarm.runtime.state.transfer import FetchError
 from murmura.swarm.training.answers import general
 from murmura.swarm.training.answers.stored import stored_overfitting
 from testkit.swarm.data.corpus.runs import faq, write_rows
@@ -33,6 +35,18 @@ def use_misleading_rows(monkeypatch, held_out):
 
     monkeypatch.setattr(Run, "write_data", write_data)
     monkeypatch.setattr(general, "expected_words", dict)
+
+
+def fail_first_download(monkeypatch):
+    failures = [FetchError("the connection was lost")]
+
+    class Unreliable(best_sync.Fetch):
+        async def run(self, *args, **kwargs):
+            if failures:
+                raise failures.pop()
+            return await super().run(*args, **kwargs)
+
+    monkeypatch.setattr(best_sync, "Fetch", Unreliable)
 
 
 async def assert_one_result(owner, path, spec, loss):
@@ -110,6 +124,7 @@ def test_an_overfitted_skill_is_saved_at_its_best_step(monkeypatch, mode, held_o
         pytest.param("collective", "spare", marks=pytest.mark.guard),
         ("collective", "late"),
         ("collective", "late, restarted"),
+        ("collective", "late, first download fails"),
         ("collective", "owner away"),
         ("pipeline", "spare"),
     ],
@@ -160,6 +175,8 @@ def test_a_member_that_missed_the_best_step_saves_the_same_result(monkeypatch, m
         assert model_hash(Path("stored")) == model_hash(Path("a-result"))
 
     use_misleading_rows(monkeypatch, held_out=6)
+    if absence == "late, first download fails":
+        fail_first_download(monkeypatch)
     play(scenario)
 
 

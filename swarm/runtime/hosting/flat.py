@@ -83,6 +83,12 @@ class FlatLayout:
         """Copy tensors, given in the order of `pieces`, into the vector `out`."""
         return torch.cat([tensor.reshape(-1) for tensor in tensors], out=out)
 
+    def fill(self, vector: Tensor, tensors: Mapping[str, Tensor]) -> Tensor:
+        """Copy named tensors into a vector (elements,), and return it. Either may be spooled."""
+        for name, view in self.views(vector).items():
+            spool.copy_into(view, tensors[name])
+        return vector
+
     def adopt(self, module: nn.Module) -> Tensor:
         """Move the parameters that are laid out into one vector and return it; they become views of it."""
         parameters = {name: p for name, p in module.named_parameters() if p.requires_grad}

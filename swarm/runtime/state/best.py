@@ -175,12 +175,10 @@ class BestStore:
         from murmura.swarm.runtime.hosting import spool  # loads torch
 
         parameters = self.load(part)
-        vector = spool.clone(hosted.flat, self._folder)
-        for name, view in hosted.layout.views(vector).items():
-            if name not in parameters or parameters[name].shape != view.shape:
-                raise CheckpointRefusedError(f"step {part.validation.step} has other layers")
-            spool.copy_into(view, parameters[name])
-        return vector
+        shapes = {name: tensor.shape for name, tensor in parameters.items()}
+        if any(shapes.get(piece.name) != piece.shape for piece in hosted.layout.pieces):
+            raise CheckpointRefusedError(f"step {part.validation.step} has other layers")
+        return hosted.layout.fill(spool.clone(hosted.flat, self._folder), parameters)
 
     def flush(self, now_unix_s: float) -> None:
         """Write the parameters, then the history that refers to them. Raises OSError."""
