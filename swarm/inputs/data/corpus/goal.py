@@ -16,6 +16,7 @@ from murmura.swarm.inputs.data.corpus.boilerplate import (
 from murmura.swarm.inputs.data.examples.example import Conversation, Record
 from murmura.swarm.inputs.data.examples.layout import key_of
 from murmura.swarm.inputs.data.tasks.kinds import ROWS_PER_ANSWER_MAX, SENTENCE_ENDS
+from murmura.swarm.inputs.data.tasks.profile import WORD
 
 _ROWS_MAX: Final = 1000
 _KEPT_CHARACTERS: Final = 20_000
@@ -114,7 +115,7 @@ def _is_query(prompt: str, answer: str) -> bool:
 
 def _abridges(answer: str, prompt: str) -> bool:
     """A summary repeats a part of the prompt's words, whereas a fact adds some."""
-    said, asked = (re.findall(r"\w+", text.casefold()) for text in (answer, prompt))
+    said, asked = (WORD.findall(text.casefold()) for text in (answer, prompt))
     known = set(asked)
     repeated = sum(word in known for word in said)
     return 1 < len(said) <= len(asked) / 2 and repeated >= _REPEATED_SHARE * len(said)

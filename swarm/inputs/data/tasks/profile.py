@@ -21,7 +21,7 @@ PASSAGE_BYTES: Final = 80
 _PHRASE_BYTES: Final = 12
 _PARSED_CELLS: Final = 50
 _CHARACTERS_MAX: Final = 600
-_WORD: Final = re.compile(r"[^\W\u2e80-\u9fff]+|\w")
+WORD: Final = re.compile(r"[^\W\u2e80-\u9fff]+|\w")
 """Chinese and Japanese have no spaces, so each of their characters counts as a word."""
 _DATE_OR_URL: Final = re.compile(
     r"https?://\S+|\d\d?:\d\d:[\d.,]+|\d{1,4}([-/.])\w{1,3}\1\d{2,4}([ T][\d:.+ APMZ-]+)?"
@@ -51,7 +51,7 @@ class Column:
     def words(self) -> list[list[str]]:
         """Those at the start of each cell, in lower case."""
         starts = (text[:_CHARACTERS_MAX].casefold().replace("_", " ") for text in self.texts)
-        return [_WORD.findall(start) for start in starts]
+        return [WORD.findall(start) for start in starts]
 
     @cached_property
     def varies(self) -> bool:
