@@ -19,7 +19,6 @@ from pathlib import Path
 
 from murmura.protocols.run.files import NamedFile
 from murmura.protocols.shown import shown
-from murmura.swarm.inputs.hub.client import HubClient
 from murmura.swarm.inputs.hub.errors import HubError
 from murmura.swarm.inputs.hub.repository import HubRepository
 from murmura.swarm.inputs.model_files.extra import using_libraries
@@ -39,32 +38,22 @@ def snapshot_folder(repository: HubRepository) -> Path:
     return _repository_folder(repository) / "snapshots" / repository.revision
 
 
-def fetch_model(name: str, patterns: Sequence[str], client: HubClient, commit: str = "") -> Path:
-    """Return the directory with a model's newest matching files. Raises HubError, OSError.
+def fetch_model(repository: HubRepository, patterns: Sequence[str]) -> Path:
+    """Return the directory with a model's matching files. Raises HubError, OSError.
 
-    Args:
-      commit: the newest one, if the caller has resolved and checked it.
+    The repository is pinned to its newest commit, which the cache then offers offline.
     """
-    repository = HubRepository("model", name, commit, client=client)
-    if client.meter is None:
-        from huggingface_hub import snapshot_download
-
-        fetch = partial(
-            snapshot_download, name, revision=commit or None, allow_patterns=[*patterns]
-        )
-        folder = Path(client.request(name, fetch))
+    if repository.client.meter is None:
+        repository.client.request(repository.name, partial(_in_parallel, repository, patterns))
     else:
-        repository = repository if commit else repository.pinned()
         for file in repository.files(recursive=any("/" in each for each in patterns)).values():
             if any(fnmatchcase(file.name, pattern) for pattern in patterns):
                 fetch_file(repository, file)
-        folder = snapshot_folder(repository)
-    if repository.revision:  # the library records a branch only if it has resolved that itself
-        branch = _repository_folder(repository) / "refs" / "main"
-        branch.parent.mkdir(parents=True, exist_ok=True)
-        with replacing(branch) as target:
-            write_all(target, repository.revision.encode())
-    return folder
+    branch = _repository_folder(repository) / "refs" / "main"
+    branch.parent.mkdir(parents=True, exist_ok=True)
+    with replacing(branch) as target:
+        write_all(target, repository.revision.encode())
+    return snapshot_folder(repository)
 
 
 def fetch_file(repository: HubRepository, file: NamedFile) -> Path:
@@ -85,6 +74,12 @@ def fetch_file(repository: HubRepository, file: NamedFile) -> Path:
 
 def _repository_folder(repository: HubRepository) -> Path:
     return cache_folder() / f"{repository.kind}s--{repository.name.replace('/', '--')}"
+
+
+def _in_parallel(repository: HubRepository, patterns: Sequence[str]) -> None:
+    from huggingface_hub import snapshot_download
+
+    snapshot_download(repository.name, revision=repository.revision, allow_patterns=[*patterns])
 
 
 def _unmetered(repository: HubRepository, file: NamedFile) -> str:

@@ -54,10 +54,21 @@ def download(
 
     By default, fetches the files that a run reads. Tokens and mirrors come from the Hub's own settings.
     """
+    repository = HubRepository("model", name, commit, client=client or HubClient())
     try:
-        return fetch_model(name, patterns, client or HubClient(), commit)
+        return fetch_model(repository if commit else repository.pinned(), patterns)
     except (HubError, OSError) as error:
         return cached_after(error, name)
+
+
+def download_tokenizer(name: str, files: Sequence[str]) -> Path:
+    """Like `download`, but a cached copy needs no weights."""
+    try:
+        return download(name, patterns=files)
+    except DataError:
+        if cached := _cached(name, files):
+            return cached
+        raise
 
 
 def cached_after(error: Exception, name: str) -> Path:
@@ -132,16 +143,22 @@ def find_revision(name: str, revision: str) -> Path | None:
     return None
 
 
-@using_libraries()
 def find_fetched(name: str) -> Path | None:
     """Return the directory of a Hub model that is already on this machine."""
+    names = [each for each in FILES if "*" not in each]  # a repository may have unused shards
+    if folder := _cached(name, names):
+        with suppress(DataError, OSError):
+            weight_files(folder)  # fails if the download of a shard was interrupted
+            return folder
+    return None
+
+
+@using_libraries()
+def _cached(name: str, files: Sequence[str]) -> Path | None:
     from huggingface_hub import snapshot_download
     from huggingface_hub.errors import HFValidationError
 
-    names = [each for each in FILES if "*" not in each]  # a repository may have unused shards
     try:
-        folder = Path(snapshot_download(name, allow_patterns=names, local_files_only=True))
-        weight_files(folder)  # fails if the download of a shard was interrupted
-    except (DataError, HFValidationError, OSError):
+        return Path(snapshot_download(name, allow_patterns=[*files], local_files_only=True))
+    except (HFValidationError, OSError):
         return None
-    return folder

@@ -8,9 +8,16 @@ from typing import Any
 import pytest
 
 from murmura.swarm.inputs.data.errors import DataError
+from murmura.swarm.inputs.hub.repository import HubRepository
 from murmura.swarm.inputs.huggingface.hub import download, is_hub_name, name_of
 
 hub = pytest.importorskip("huggingface_hub")
+
+
+@pytest.fixture(autouse=True)
+def _resolved(tmp_path, monkeypatch):
+    monkeypatch.setattr(hub.constants, "HF_HUB_CACHE", str(tmp_path))
+    monkeypatch.setattr(HubRepository, "commit", lambda _: "2290a6")
 
 
 def test_a_name_of_the_hub_is_no_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -46,8 +53,8 @@ def test_no_code_is_fetched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
         return str(tmp_path)
 
     monkeypatch.setattr(hub, "snapshot_download", snapshot)
-    assert download("distilbert/distilgpt2") == tmp_path
-    assert asked["name"] == "distilbert/distilgpt2"
+    assert name_of(download("distilbert/distilgpt2")) == "distilbert/distilgpt2"
+    assert (asked["name"], asked["revision"]) == ("distilbert/distilgpt2", "2290a6")
     assert {"config.json", "tokenizer.json", "model.safetensors"} <= set(asked["allow_patterns"])
     assert not [kind for kind in asked["allow_patterns"] if kind.endswith((".py", ".bin", "*"))]
 

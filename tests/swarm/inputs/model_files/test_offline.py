@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from murmura.swarm.inputs.data.errors import DataError
-from murmura.swarm.inputs.huggingface.hub import download
 from murmura.swarm.inputs.huggingface.text_model import open_folder
 from murmura.swarm.inputs.model_files.offline import offline
 from testkit.swarm.huggingface.folders import make_folder
@@ -67,8 +66,7 @@ def test_access_is_restored_after_an_error(tmp_path: Path, monkeypatch: pytest.M
         open_folder(tmp_path)
     assert hub.constants.HF_HUB_OFFLINE is False
     assert "USE_HUB_KERNELS" not in os.environ
-    monkeypatch.setattr(hub, "snapshot_download", lambda name, **_: "" if is_offline() else name)
-    assert download("owner/model") == Path("owner/model")
+    assert not is_offline()
 
 
 def test_the_refusal_of_an_optional_kernel_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
