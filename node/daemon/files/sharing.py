@@ -130,7 +130,10 @@ async def _offer_model(transfers: Transfers, run: RunSpec, model: ModelDirectory
                 given.offer_sparse(folder / (file.name + SPARSE_SUFFIX), manifest)
         missing = [file for file in missing if file not in weights]
     for file in missing:
-        await given.offer(folder / file.name, file.sha256)
+        if run.model.published and is_weight_file(file.name):  # most members take it from the Hub
+            given.offer_on_request(folder / file.name, file.sha256)
+        else:
+            await given.offer(folder / file.name, file.sha256)
 
 
 async def _offer_file(transfers: Transfers, path: Path, sha256: str) -> None:

@@ -22,7 +22,7 @@ from murmura.swarm.inputs.hub.errors import HubError
 from murmura.swarm.inputs.hub.read_ahead import ReadAhead
 from murmura.swarm.runtime.calls import Caller
 from murmura.swarm.runtime.hosting.compute import ComputeThread
-from murmura.swarm.runtime.state.chunks import ChunkFetch, FetchError
+from murmura.swarm.runtime.state.chunks import PREPARE_BYTES_PER_S, ChunkFetch, FetchError
 from murmura.swarm.runtime.state.fetch import FetchPlan
 from murmura.swarm.runtime.state.manifest import CHUNK_BYTES, Manifest
 
@@ -42,8 +42,9 @@ class MemberSource:
 
     async def manifest(self, file: NamedFile, donors: Sequence[PeerID]) -> tuple[PeerID, Manifest]:
         """Return a donor, and the chunk hashes that it claims."""
+        prepare_s = file.byte_count / PREPARE_BYTES_PER_S
         try:
-            return await self._fetch(part=file.sha256).manifest(donors)
+            return await self._fetch(part=file.sha256, prepare_s=prepare_s).manifest(donors)
         except FetchError as error:
             raise FetchError(f"{file.name} is not on offer") from error
 

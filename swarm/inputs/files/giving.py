@@ -43,6 +43,7 @@ class GivenFiles:
         """`wait_s` returns how long a chunk of this size for a peer must wait for the link."""
         self._wait_s = wait_s
         self._files: dict[str, _Given] = {}
+        self._on_request: dict[str, list[Path]] = {}
         self.bytes_given = 0
         self.copies_of: Callable[[str], Iterable[Path]] = lambda sha256: ()
         """Returns where a file may be that is only hashed when a member asks for it."""
@@ -62,6 +63,10 @@ class GivenFiles:
             self._files[sha256] = _Given(path, manifest)
         return manifest is not None
 
+    def offer_on_request(self, path: Path, sha256: str) -> None:
+        """Like `offer`, but the file is only read once a member asks for it."""
+        self._on_request[sha256] = [path]
+
     async def offer_content(self, name: str, content: bytes) -> None:
         """Serve a list from memory, where it needs no disk space and cannot be deleted."""
         manifest, _ = await trio.to_thread.run_sync(describe, io.BytesIO(content), name)
@@ -77,6 +82,7 @@ class GivenFiles:
 
     def withdraw(self, sha256: str) -> None:
         self._files.pop(sha256, None)
+        self._on_request.pop(sha256, None)
 
     def offer_sparse(
         self, path: Path, manifest: Manifest, *, elsewhere: Elsewhere | None = None
@@ -85,7 +91,7 @@ class GivenFiles:
         self._files[manifest.part] = _Given(path, manifest, is_sparse=True, elsewhere=elsewhere)
 
     async def _offer_copy(self, sha256: str) -> None:
-        for path in self.copies_of(sha256):
+        for path in self._on_request.get(sha256) or self.copies_of(sha256):
             async with self._hashing:
                 if await self.serves(sha256):
                     return

@@ -51,6 +51,20 @@ def test_a_file_comes_in_pieces_from_all_who_have_it(tmp_path: Path) -> None:
     play(tmp_path, script)
 
 
+def test_a_file_on_request_is_read_only_when_a_member_asks(tmp_path: Path) -> None:
+    async def script(world: World) -> None:
+        given = GivenFiles()
+        path = tmp_path / "mine"
+        path.write_bytes(OTHER)
+        given.offer_on_request(path, SHA256)
+        assert not await given.serves(SHA256)
+        path.write_bytes(CONTENT)
+        await world.fetch(await world.donor(given.answer))
+        assert world.got == CONTENT
+
+    play(tmp_path, script)
+
+
 def test_what_came_before_a_break_is_not_fetched_again(tmp_path: Path) -> None:
     async def script(world: World) -> None:
         given, rest = GivenFiles(), GivenFiles()  # the first may still be answering after the break
