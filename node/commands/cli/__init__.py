@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import gc
 import os
 import sys
 from typing import Final
@@ -13,12 +14,15 @@ from murmura.swarm.runtime.hosting.threads import disable_native_jit
 _DAEMON: Final = "murmura.node.daemon.assembly.daemon"
 _OUTPUT_LOST: Final = 120
 """Python's own exit code for that."""
+_FULL_COLLECTION_EVERY: Final = 100
+"""With Python's default of 10, full collections take a second while the libraries are imported."""
 
 
 def main() -> None:
     """Entry point of `murmura`. Never returns: exits with a code of node.exit_codes."""
     erase_secrets()
     disable_native_jit()
+    gc.set_threshold(*gc.get_threshold()[:2], _FULL_COLLECTION_EVERY)
     from murmura.node.commands.cli.entry import run
 
     code = run(sys.argv[1:])

@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from unittest import mock
 
 import torch
 from safetensors import SafetensorError, safe_open
@@ -99,7 +100,7 @@ def add_adapters(network: nn.Module, lora: LoraSpec) -> nn.Module:
     absent = [name for name, module in network.named_modules() if isinstance(module, nn.Identity)]
     config.exclude_modules = [name for name in absent if name.endswith(lora.targets)] or None
     try:
-        with _expected_warnings():
+        with _injecting():
             inject_adapter_in_model(config, network, adapter_name=_NAME)
     except ValueError as error:
         raise DataError(f"model.lora.targets: {str(error)[:200]}") from error
@@ -167,7 +168,7 @@ def merged(network: nn.Module, lora: LoraSpec, adapters: Mapping[str, Tensor]) -
 
     if adapts_ends(network, adapters):
         untie(network)  # or the adapter of one end would change the other as well
-    with _expected_warnings():
+    with _injecting():
         tuner = LoraModel(network, _config(lora), _NAME)
         _load(network, adapters)
         return cast("nn.Module", tuner.merge_and_unload())
@@ -438,9 +439,16 @@ def _load(network: nn.Module, adapters: Mapping[str, Tensor]) -> None:
 
 
 @contextmanager
-def _expected_warnings() -> Iterator[None]:
-    """Silence `peft` about GPT-2's transposed matrices and about tied embeddings; both are handled."""
-    with warnings.catch_warnings():
+def _injecting() -> Iterator[None]:
+    """Silence `peft` about GPT-2's transposed matrices and about tied embeddings; both are handled.
+
+    It would also import bitsandbytes, for layers that our models never have. That loads torch's
+    compiler, which takes a fifth of a command's start.
+    """
+    from peft.tuners.lora import model
+
+    absent = dict.fromkeys(("is_bnb_available", "is_bnb_4bit_available"), lambda: False)
+    with warnings.catch_warnings(), mock.patch.dict(vars(model), absent):
         warnings.filterwarnings("ignore", "fan_in_fan_out|.*tie_word_embeddings")
         yield
 

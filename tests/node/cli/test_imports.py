@@ -78,3 +78,22 @@ def test_the_daemon_loads_nothing_of_http_before_it_is_asked_to() -> None:
     )
     imported = {name.partition(".")[0] for name in done.stdout.split()}
     assert not imported & {"quart", "quart_trio", "hypercorn", "prometheus_client", "flask"}
+
+
+def test_adapters_on_an_unquantized_base_do_not_load_the_compiler(tmp_path: Path) -> None:
+    pytest.importorskip("peft")
+    from testkit.swarm.data.corpus.runs import faq, write_rows
+    from testkit.swarm.huggingface.folders import make_folder
+
+    rows, model = write_rows(tmp_path / "faq.jsonl", faq(12)), make_folder(tmp_path / "model")
+    done = subprocess.run(
+        [sys.executable, "-c", SCRIPT, "new", rows, "--model", model, "--lora", "2"],
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE_S,
+        check=True,
+        env={"HOME": str(tmp_path), "PYTHONPATH": str(Path(__file__).parents[3])},
+    )
+    code, *modules = done.stderr.splitlines()[-1].split()
+    assert code == "0"
+    assert {"peft", "bitsandbytes", "torch._inductor.lowering"}.intersection(modules) == {"peft"}
