@@ -447,8 +447,9 @@ def _injecting() -> Iterator[None]:
     """
     from peft.tuners.lora import model
 
-    absent = dict.fromkeys(("is_bnb_available", "is_bnb_4bit_available"), lambda: False)
-    with warnings.catch_warnings(), mock.patch.dict(vars(model), absent):
+    checks = "is_bnb_available", "is_bnb_4bit_available"
+    absent: dict[str, Any] = dict.fromkeys(checks, lambda: False)
+    with warnings.catch_warnings(), mock.patch.multiple(model, create=True, **absent):
         warnings.filterwarnings("ignore", "fan_in_fan_out|.*tie_word_embeddings")
         yield
 

@@ -23,6 +23,8 @@ from murmura.swarm.runtime.hosting.progress import advance
 aten: Final = torch.ops.aten
 _CPU_ELEMENTS: Final = 1 << 20
 """Widened at once: few enough to stay in the cache."""
+_TILE_COLUMNS: Final = 32 * BLOCK
+"""A CPU packs the input again for each piece of a weight, so longer rows are divided too."""
 _FLOAT16_MAX: Final = torch.finfo(torch.float16).max
 _FLOAT16_PEAK_MIN: Final = 2.0**-5
 """With such a largest value, float16 changes no bfloat16 value by more than a millionth of it."""
@@ -225,13 +227,34 @@ class FrozenWeight(Tensor):
         if self.numel() <= elements:
             return x @ self.widened()
         result = x.new_zeros(len(x), self.size(1))
+        is_precise = x.dtype == torch.float32  # each tile rounds the result once more
+        if self.transposed and self.is_cpu and is_precise and x.size(1) > _TILE_COLUMNS:
+            for start in range(0, x.size(1), _TILE_COLUMNS):
+                part = x[:, start : start + _TILE_COLUMNS]
+                self._columns(start, start + part.size(1))._add_product(result, part)
+        else:
+            self._add_product(result, x)
+        return result
+
+    def _add_product(self, result: Tensor, x: Tensor) -> None:
         rows = len(self.stored)
-        for span in _row_spans(rows, self.numel() // rows, elements=elements):
+        for span in _row_spans(rows, self.numel() // rows, elements=self._elements_at_once):
             if self.transposed:
                 result[:, span].addmm_(x, self._rows(span).T)
             else:
                 result.addmm_(x[:, span], self._rows(span))
-        return result
+
+    def _columns(self, start: int, end: int) -> FrozenWeight:
+        """Return a view of these columns of the stored matrix. They must be whole blocks."""
+        if self.scales is None:
+            stored, scales = self.stored[:, start:end], None
+        else:
+            blocks = slice(start // BLOCK, end // BLOCK)
+            stored = torch.unflatten(self.stored, 1, (self.scales.size(1), -1))[:, blocks].flatten(
+                1
+            )
+            scales = self.scales[:, blocks]
+        return FrozenWeight(stored, scales, self.dtype, self.transposed, self.source)
 
 
 def _row_spans(rows: int, columns: int, *, elements: int) -> Iterator[slice]:

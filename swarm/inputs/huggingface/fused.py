@@ -16,16 +16,20 @@ def fuse_adapters(network: nn.Module) -> None:
     """Make linear layers add their adapter's product in place. They have no dropout and no variant."""
     from peft.tuners.lora import Linear
 
-    for layer in network.modules():
+    for name, layer in network.named_modules():
         if type(layer) is Linear:
-            layer.forward = functools.partial(_adapted, layer)
+            layer.forward = functools.partial(_adapted, layer, name.endswith(".down_proj"))
 
 
-def _adapted(layer: Any, x: Tensor) -> Tensor:
+def _adapted(layer: Any, ends_layer: bool, x: Tensor) -> Tensor:
     if layer.disable_adapters or layer.merged:
         return type(layer).forward(layer, x)  # type: ignore[no-any-return]
     (name,) = layer.active_adapters
     rows = narrowed(x.reshape(-1, x.size(-1)))
+    if ends_layer and rows.is_cpu:
+        # Recomputation stops at the last saved tensor, and thus omits a product that comes last.
+        added: Tensor = layer.lora_B[name](layer.lora_A[name](rows) * layer.scaling[name])
+        return added.add_(layer.base_layer(rows)).view(*x.shape[:-1], added.size(1))
     if rows.requires_grad and is_large(rows):
         rows, narrow = _Branch.apply(rows, layer.lora_A[name].weight.to(rows.dtype))  # type: ignore[no-untyped-call]
         y: Tensor = layer.base_layer(rows)

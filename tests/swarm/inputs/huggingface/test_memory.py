@@ -3,7 +3,7 @@
 import dataclasses
 import json
 import weakref
-from collections import UserDict
+from collections import Counter, UserDict
 
 import pytest
 import torch
@@ -33,6 +33,7 @@ WIDE = {"hidden_size": 64, "intermediate_size": 192, "head_dim": 16}
 @pytest.fixture(autouse=True)
 def small_chunks(monkeypatch):
     monkeypatch.setattr(frozen, "_CPU_ELEMENTS", 1500)
+    monkeypatch.setattr(frozen, "_TILE_COLUMNS", 128)
     monkeypatch.setattr(footprint, "LOSS_CHUNK_LOGITS", 8000)
     monkeypatch.delattr(causal_lm, "_with_weights")  # which would load the whole model
 
@@ -111,6 +112,20 @@ def test_a_budget_reduces_memory_and_keeps_the_gradient(tmp_path, family, rank):
     assert gradients(module)[1] == all_kept
 
 
+def test_a_recomputed_layer_omits_its_last_product(tmp_path):
+    spec, _ = describe(published("llama3", tmp_path), rank=4, files=2)
+    module = perturbed(build(spec, whole(spec), 0))
+    expected, _ = gradients(module)
+    module.fuse()
+    module.activation_budget = 0
+    products = Counter()
+    for name, layer in module.network.model.layers[0].mlp.named_children():
+        if name.endswith("_proj"):
+            layer.base_layer.register_forward_hook(lambda *_, name=name: products.update([name]))
+    torch.testing.assert_close(gradients(module)[0], expected)
+    assert products == {"gate_proj": 2, "up_proj": 2, "down_proj": 1}
+
+
 def test_a_head_with_unknown_postprocessing_is_not_chunked(tmp_path):
     spec, _ = describe(published("llama3", tmp_path), files=2)
     module = build(spec, whole(spec), 0)
@@ -123,11 +138,11 @@ def test_a_head_with_unknown_postprocessing_is_not_chunked(tmp_path):
 @pytest.mark.parametrize(("bits", "error"), [(16, 0.0), (8, 0.007), (4, 0.1)])
 def test_operations_on_a_frozen_weight_equal_those_on_its_values(bits, error):
     torch.manual_seed(0)
-    source = torch.randn(3, 50, 128).bfloat16()
+    source = torch.randn(3, 50, 320).bfloat16()
     source[0, 0] = 0
     stack = freeze(source, bits)
     assert (stack.widened() - source).norm() <= error * source.float().norm()
-    x = torch.randn(2, 5, 128, requires_grad=True)
+    x = torch.randn(2, 5, 320, requires_grad=True)
     results = []
     for weight in (stack[1], stack.widened()[1]):
         y = F.linear(x, weight, torch.ones(50))
