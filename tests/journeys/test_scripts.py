@@ -78,6 +78,7 @@ def test_diloco_peers_print_equal_hashes(machines):
 
     scripts[1].until(lambda: len(hashes_of_common_rounds()) >= 10)
     assert all(one == other for one, other in hashes_of_common_rounds())
+    scripts[1].until(lambda: min(map(best_accuracy, scripts)) > 80)
 
 
 def test_a_trainer_learns_with_remote_experts(machines):
