@@ -34,7 +34,7 @@ AT_MOST: Final = {
     "prompt_memory_growth": 5.0,
     "long_context_forecast_error": 0.2,
 }
-RECORDS: Final = {"speed_to_peft": Record(0.7, noise=0.14)}
+RECORDS: Final = {"speed_to_peft": Record(0.83, noise=0.14)}
 _DEFAULT_PARTS: Final = ("full", "lora", "qlora", "peft")
 _SERVING_PARTS: Final = ("prompt", "long_context", "serve")
 _PARTS: Final = (*_DEFAULT_PARTS, *_SERVING_PARTS, "qlora_8b", "replicas", "pipeline")
