@@ -21,7 +21,7 @@ from murmura.node.stored.forecast.disk import DiskUse
 from murmura.node.stored.forecast.hardware import Hardware
 from murmura.node.stored.forecast.job import job_seconds
 from murmura.node.stored.forecast.joining import RunState, prospect
-from murmura.node.stored.forecast.memory import expected_peak
+from murmura.node.stored.forecast.memory import expected_peak, local_memory
 from murmura.node.stored.forecast.plan import estimate
 from murmura.node.stored.forecast.requirements import (
     Storage,
@@ -104,7 +104,10 @@ def _costs(run: RunSpec, state: RunState, config: NodeConfig, storage: Storage) 
         forecast.append(f"Traffic: {traffic_summary(run, hardware, nodes)}.")
     disk = max(storage.download_bytes or 0, storage.download_bytes_max)
     if storage.checkpoint_bytes and (model := run.model.transformer):
-        disk += DiskUse.of(run, model, config.checkpoints_kept, seconds=seconds).state_bytes
+        kept = config.checkpoints_kept
+        disk += DiskUse.of(
+            run, model, kept, memory=local_memory(config), seconds=seconds
+        ).state_bytes
     if disk:
         needs.append(f"Disk: about {size_text(disk)}.")
     if needs:

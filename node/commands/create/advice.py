@@ -18,7 +18,7 @@ from murmura.node.commands.create.rehearsal import rehearsal_advice
 from murmura.node.commands.create.streamed import streaming_advice
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.disk import DiskUse
-from murmura.node.stored.forecast.memory import largest_need, mapped_bytes
+from murmura.node.stored.forecast.memory import largest_need
 from murmura.protocols.learning.notes import Note, Topic
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.shown import size_text
@@ -117,11 +117,10 @@ def _optimizer_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterat
 def _disk_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[Note]:
     if (model := run.model.transformer) is None:
         return
-    mapped = mapped_bytes(run, found.machine.memory)
     nodes = info_of(run.mode).nodes_to_start(run) if info_of(run.mode).estimate else 1
     seconds = whole_job_seconds(run, timed_hardware(choices, found.machine, model.width), nodes)
     kept = found.machine.checkpoints_kept
-    use = DiskUse.of(run, model, kept, mapped_bytes=mapped, seconds=seconds)
+    use = DiskUse.of(run, model, kept, memory=found.machine.memory, seconds=seconds)
     yield Topic.DISK.summary(
         f"Disk: about {size_text(use.state_bytes)} for the run,"
         f" and up to {size_text(use.result_bytes)} for the result"

@@ -55,7 +55,7 @@ def check_disk(run: RunSpec, found: Findings, *, downloads: bool) -> None:
     machine = found.machine
     if not ((mapped := mapped_bytes(run, machine.memory)) and (model := run.model.transformer)):
         return
-    use = DiskUse.of(run, model, machine.checkpoints_kept, mapped_bytes=mapped)
+    use = DiskUse.of(run, model, machine.checkpoints_kept, memory=machine.memory)
     download = downloads * download_bytes(run)
     if (need := download + use.state_bytes + RESERVE_BYTES) > machine.free_disk_bytes:
         fetched = f" and {size_text(download)} for the download" if download else ""

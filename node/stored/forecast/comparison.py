@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
@@ -13,7 +14,7 @@ from murmura.node.stored.forecast.disk import DiskUse
 from murmura.node.stored.forecast.equivalents import in_other_modes, with_best_activations
 from murmura.node.stored.forecast.hardware import FlopRate, Hardware, SampleRate
 from murmura.node.stored.forecast.measuring import measure_speed
-from murmura.node.stored.forecast.memory import Memory
+from murmura.node.stored.forecast.memory import Memory, local_memory
 from murmura.node.stored.forecast.packing import with_best_packing
 from murmura.node.stored.forecast.plan import Plan, plan_for, scaling_of
 from murmura.protocols.run import RunSpec
@@ -82,7 +83,9 @@ def plans(
             planned.append(plan_for(own, hardware, nodes, baseline=run))
     result = Planned(hardware.alone_samples_per_second(run), tuple(planned), tuple(impossible))
     if model := run.model.transformer:
-        disk = DiskUse.of(run, model, config.checkpoints_kept)
+        job_s = next((plan.job_seconds for plan in planned if plan.mode == run.mode), math.inf)
+        host = memory[0] if memory else local_memory(config)
+        disk = DiskUse.of(run, model, config.checkpoints_kept, memory=host, seconds=job_s)
         result = replace(result, disk_bytes=disk.state_bytes)
     shares_work = info_of(run.mode).shares_work(run)
     return _with_curve(result, run, hardware, nodes) if shares_work else result

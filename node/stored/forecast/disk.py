@@ -8,6 +8,7 @@ from typing import Final
 
 from murmura.node.machine.host.config import NodeConfig
 from murmura.node.modes import info_of
+from murmura.node.stored.forecast.memory import Memory, mapped_bytes
 from murmura.protocols.run import HuggingFaceSpec, RunSpec
 from murmura.protocols.run.model import Transformer
 from murmura.swarm.inputs.models import footprint
@@ -39,16 +40,17 @@ class DiskUse:
         model: Transformer,
         checkpoints_kept: int,
         *,
-        mapped_bytes: int = 0,
+        memory: Memory | None = None,
         seconds: float = math.inf,
     ) -> DiskUse:
         """Forecast the peak.
 
         Args:
-          mapped_bytes: those of the layers that a node streams.
+          memory: the machine's, if it is known. Layers that exceed it are streamed from a file.
           seconds: the job's time, in which it may not write all the checkpoints that it would keep.
         """
         whole = footprint.whole(model)
+        mapped = mapped_bytes(run, memory) if memory else 0
         trained = _VALUE_BYTES * footprint.trained_parameters(model, whole)
         stages = info_of(run.mode).stages(run)
         own = checkpoint_bytes(run, model)
@@ -60,10 +62,10 @@ class DiskUse:
         if outer := outer_file_bytes(run, model):  # with a copy that is sent or received
             hosted += 2 * outer + _ROUND_VECTORS * trained
             hosted += _older_bytes(run, checkpoint_bytes(run, model) + outer)
-        if model.lora and model.base_bits < 16 and not mapped_bytes:  # quantized weights are cached
+        if model.lora and model.base_bits < 16 and not mapped:  # quantized weights are cached
             published = int(model.nf4_parameters * footprint.NF4_BITS / 8)
             hosted += max(0, footprint.frozen_bytes(model, whole) - published)
-        state = hosted // max(1, stages) + _WEIGHT_COPIES * trained + mapped_bytes
+        state = hosted // max(1, stages) + _WEIGHT_COPIES * trained + mapped
         is_whole = not model.lora or run.model.require(HuggingFaceSpec).merged
         return cls(state, _VALUE_BYTES * model.parameters if is_whole else trained)
 

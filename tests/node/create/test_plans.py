@@ -24,6 +24,7 @@ from murmura.node.stored.forecast.plan import plan_for
 from murmura.node.stored.forecast.requirements import Storage
 from murmura.protocols.learning.notes import Level, Topic
 from murmura.protocols.pipeline.settings import pipeline_of
+from murmura.protocols.shown import size_text
 from murmura.swarm.inputs.models.footprint import trained_parameters, whole
 from testkit.catalogue.plans import GROUP, JOBS, MACHINES, cell, machine_with, plan
 
@@ -262,6 +263,30 @@ def test_join_forecasts_the_disk_as_train_does(monkeypatch):
     )
     size = re.search(r"Disk: about (.* GB)", needs)[1]
     assert any(size in note for note in planned.notes if note.topic is Topic.DISK)
+
+
+def test_plan_forecasts_the_disk_as_train_does():
+    planned = plan(FAQ, MACHINES["4090"])
+    machine = {"compute": planned.hardware.compute, "memory": planned.hardware.memory}
+    found = plans(planned.run, NodeConfig(), nodes=1, upload_bytes_s=2.5e6, seconds=0, **machine)
+    said = f"Disk: about {size_text(found.disk_bytes)} for the run"
+    assert any(said in note for note in planned.notes if note.topic is Topic.DISK)
+
+
+def test_join_and_plan_count_the_file_of_streamed_layers(monkeypatch):
+    planned = plan(MIXTURE, MACHINES["3060"])
+
+    def gigabytes(machine):
+        monkeypatch.setattr(lending, "local_memory", lambda _: machine.memory)
+        storage = Storage(0, checkpoint_bytes=1)
+        needs = next(lending._costs(planned.run, RunState(), NodeConfig(), storage))
+        stated = {"compute": planned.hardware.compute, "memory": (machine.memory,)}
+        found = plans(planned.run, NodeConfig(), nodes=1, upload_bytes_s=2.5e6, seconds=0, **stated)
+        return float(re.search(r"Disk: about (.*) GB", needs)[1]), found.disk_bytes / 1e9
+
+    # A resident model has a cache of all its quantized weights instead.
+    assert gigabytes(MACHINES["3060"]) == pytest.approx((25.1, 25.1), abs=0.1)
+    assert gigabytes(MACHINES["4090"]) == pytest.approx((26.8, 26.8), abs=0.1)
 
 
 def test_join_forecasts_the_disk_for_the_largest_download():
