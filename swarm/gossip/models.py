@@ -199,10 +199,7 @@ class Models:
     def vector_of(self, tensors: Mapping[str, Tensor]) -> Tensor:
         """Return a whole model as one vector."""
         layout = self.learner.layout
-        vector = torch.empty(layout.elements, dtype=self.learner.flat.dtype)
-        for name, view in layout.views(vector).items():
-            spool.copy_into(view, tensors[name])
-        return vector
+        return layout.fill(torch.empty(layout.elements, dtype=self.learner.flat.dtype), tensors)
 
     def open_part(self, sequence: int, part: int) -> Tensor:
         """Return a part of a snapshot for sending. Release it with `close_part`. Raises KeyError."""

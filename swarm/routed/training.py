@@ -112,9 +112,7 @@ class Training:
         learner = self._local.learner
         assert learner is not None
         _, adapters = form.tensors_of(trained.data)
-        parameters = torch.empty_like(learner.flat)
-        for name, view in learner.layout.views(parameters).items():
-            view.copy_(adapters[name])
+        parameters = learner.layout.fill(torch.empty_like(learner.flat), adapters)
         training_s = self._run.training.steps * self._local.recent.seconds_per_batch
         return self._local.score_answers(parameters, training_s, trained.steps)
 

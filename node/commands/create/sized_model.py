@@ -20,7 +20,7 @@ from murmura.node.commands.create.scaling_rules import context_for
 from murmura.node.errors import ConfigError, file_error
 from murmura.protocols.learning.notes import Say, Topic
 from murmura.swarm.inputs.data.errors import DataError
-from murmura.swarm.inputs.huggingface.hub import download_tokenizer, is_hub_name
+from murmura.swarm.inputs.huggingface.hub import download, is_hub_name
 from murmura.swarm.inputs.model_files.folder import CONFIG, TOKENIZER, TOKENIZER_EXTRAS
 from murmura.swarm.inputs.tokenizers.loading import load_tokenizer
 
@@ -67,7 +67,7 @@ def create_model(choices: Choices, texts: Iterable[str], say: Say) -> Path:
 def _tokenizer_files(place: str) -> dict[str, bytes]:
     folder = Path(place).expanduser()
     if is_hub_name(place):
-        folder = download_tokenizer(place, (CONFIG, *_TOKENIZER_FILES))
+        folder = download(place, patterns=(CONFIG, *_TOKENIZER_FILES), needs_weights=False)
     if not all((folder / name).is_file() for name in _TOKENIZER_FILES[:2]):
         raise DataError(
             f"{place} is neither a directory nor a Hub model with {TOKENIZER} and"

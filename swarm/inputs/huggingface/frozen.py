@@ -250,10 +250,8 @@ class FrozenWeight(Tensor):
             stored, scales = self.stored[:, start:end], None
         else:
             blocks = slice(start // BLOCK, end // BLOCK)
-            stored = torch.unflatten(self.stored, 1, (self.scales.size(1), -1))[:, blocks].flatten(
-                1
-            )
-            scales = self.scales[:, blocks]
+            codes = torch.unflatten(self.stored, 1, (self.scales.size(1), -1))
+            stored, scales = codes[:, blocks].flatten(1), self.scales[:, blocks]
         return FrozenWeight(stored, scales, self.dtype, self.transposed, self.source)
 
 

@@ -49,6 +49,7 @@ def download(
     patterns: Sequence[str] = _RUN_FILES,
     client: HubClient | None = None,
     commit: str = "",
+    needs_weights: bool = True,
 ) -> Path:
     """Return a model's directory, downloading it unless it is in the Hub cache. Raises DataError.
 
@@ -58,22 +59,16 @@ def download(
     try:
         return fetch_model(repository if commit else repository.pinned(), patterns)
     except (HubError, OSError) as error:
-        return cached_after(error, name)
+        return cached_after(error, name, None if needs_weights else patterns)
 
 
-def download_tokenizer(name: str, files: Sequence[str]) -> Path:
-    """Like `download`, but a cached copy needs no weights."""
-    try:
-        return download(name, patterns=files)
-    except DataError:
-        if cached := _cached(name, files):
-            return cached
-        raise
+def cached_after(error: Exception, name: str, files: Sequence[str] | None = None) -> Path:
+    """Return the cached copy of a model whose download has failed. Raises DataError.
 
-
-def cached_after(error: Exception, name: str) -> Path:
-    """Return the cached copy of a model whose download has failed. Raises DataError."""
-    if cached := find_fetched(name):  # it may lack the optional files
+    Args:
+      files: what the copy must have. By default, that is the weights but no optional file.
+    """
+    if cached := find_fetched(name) if files is None else _cached(name, files):
         return cached
     raise DataError(
         f"there is no directory {name} here, and no model of that name could be downloaded from the Hugging Face Hub: {explained(error.__cause__ or error)}"

@@ -134,8 +134,7 @@ class AttachedLearner:
 
     @torch.no_grad()
     def load(self, tensors: Mapping[str, Tensor], *, trained: int) -> None:
-        for name, view in self.layout.views(self.flat).items():
-            view.copy_(tensors[name])
+        self.layout.fill(self.flat, tensors)
         self.trained = trained
 
     @torch.no_grad()

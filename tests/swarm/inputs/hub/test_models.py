@@ -12,7 +12,7 @@ from murmura.node.errors import ConfigError
 from murmura.protocols.run.files import digest_of
 from murmura.swarm.inputs.files.hub_model import HubModel
 from murmura.swarm.inputs.files.weights import header_span
-from murmura.swarm.inputs.huggingface.hub import download_tokenizer, find_revision
+from murmura.swarm.inputs.huggingface.hub import download, find_revision
 from murmura.swarm.inputs.kinds.models.registry import model_kind
 from murmura.swarm.inputs.model_files.folder import PARTIAL_LIST, files_in
 from testkit.fakes.local_hub import COMMIT, MODEL
@@ -57,10 +57,10 @@ def test_the_commit_that_was_checked_is_downloaded_and_then_found_offline(tmp_pa
 
 def test_a_tokenizer_is_downloaded_without_weights_and_then_found_offline(tmp_path, serve):
     hub = serve(make_fp8(tmp_path / "source"), kind="model")
-    folder = download_tokenizer(MODEL, ["tokenizer.json"])
+    folder = download(MODEL, patterns=["tokenizer.json"], needs_weights=False)
     assert [path.name for path in folder.iterdir()] == ["tokenizer.json"]
     hub.is_down = True
-    assert download_tokenizer(MODEL, ["tokenizer.json"]) == folder
+    assert download(MODEL, patterns=["tokenizer.json"], needs_weights=False) == folder
 
 
 def test_a_whole_16_bit_model_from_the_hub_is_forecast_as_it_is_stored(tmp_path):
