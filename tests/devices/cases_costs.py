@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from murmura.swarm.inputs.huggingface import gpu_layers
+from murmura.swarm.inputs.huggingface import narrow_products
 from murmura.swarm.pipeline.stage.model import open_stage
 from murmura.swarm.pipeline.trainer.data import load_dataset
 from murmura.swarm.runtime.hosting.speedups import Speedups
@@ -25,7 +25,7 @@ def tracing(card, monkeypatch):
     from testkit.devices.tracer import tracing
 
     monkeypatch.setattr("murmura.swarm.pipeline.stage.model.find_device", lambda wanted: NAME)
-    monkeypatch.setattr(gpu_layers, "_SCALED_WORK_MIN", 0)
+    monkeypatch.setattr(narrow_products, "_SCALED_WORK_MIN", 0)
     return tracing
 
 

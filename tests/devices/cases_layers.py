@@ -6,7 +6,7 @@ import pytest
 import torch
 import transformers
 
-from murmura.swarm.inputs.huggingface import expert_batches, gpu_layers, gpu_trials
+from murmura.swarm.inputs.huggingface import expert_batches, gpu_layers, gpu_trials, narrow_products
 from murmura.swarm.inputs.huggingface.attention import sdpa
 from murmura.swarm.inputs.huggingface.causal_lm import bare
 from murmura.swarm.inputs.huggingface.frozen import freeze, operand
@@ -31,7 +31,7 @@ TRIALS = gpu_trials.float16_products, gpu_trials.fused_norms, gpu_trials.batched
 
 @pytest.fixture(autouse=True)
 def small_products_count(monkeypatch):
-    monkeypatch.setattr(gpu_layers, "_SCALED_WORK_MIN", -1e9)
+    monkeypatch.setattr(narrow_products, "_SCALED_WORK_MIN", -1e9)
     monkeypatch.setattr(expert_batches, "GPU_WIDENED_ELEMENTS", 40_000)
     monkeypatch.setattr("murmura.swarm.runtime.hosting.device._LARGE_ELEMENTS", 0)
 
@@ -143,7 +143,7 @@ def test_an_operation_that_fails_its_trial_is_not_used(card, monkeypatch, caplog
 def test_a_small_model_is_not_rounded_again_for_each_token(card, tmp_path):
     card.capability = AMPERE
     module = open_folder(make_folder(tmp_path), target=Target(SETTING)).module
-    weights = [operand(each.weight, torch.bfloat16) for each in gpu_layers.base_layers(module)]
+    weights = [operand(each.weight, torch.bfloat16) for each in narrow_products.base_layers(module)]
     assert {weight.dtype for weight in weights} == {torch.bfloat16}
     with torch.no_grad(), precision(CARD):
         logits = module(TOKENS.to(CARD)).float().cpu()

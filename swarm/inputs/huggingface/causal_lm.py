@@ -16,10 +16,11 @@ from murmura.swarm.inputs.huggingface.drawn import redraw
 from murmura.swarm.inputs.huggingface.experts import route_experts
 from murmura.swarm.inputs.huggingface.frozen import FrozenWeight, keep_widened
 from murmura.swarm.inputs.huggingface.fused import fuse_adapters
-from murmura.swarm.inputs.huggingface.gpu_layers import adapt_layers, narrow_products
+from murmura.swarm.inputs.huggingface.gpu_layers import adapt_layers
 from murmura.swarm.inputs.huggingface.loss import row_sums, token_losses
 from murmura.swarm.inputs.huggingface.meta import meta_parameters
 from murmura.swarm.inputs.huggingface.mixture import Balance, with_loss
+from murmura.swarm.inputs.huggingface.narrow_products import narrow_products
 from murmura.swarm.inputs.huggingface.norms import fuse_norms
 from murmura.swarm.inputs.huggingface.packing import can_pack
 from murmura.swarm.inputs.huggingface.recomputation import recomputing

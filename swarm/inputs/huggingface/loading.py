@@ -22,7 +22,7 @@ from murmura.swarm.inputs.huggingface.causal_lm import (
     stored_config,
 )
 from murmura.swarm.inputs.huggingface.frozen import FrozenWeight, freeze, widened
-from murmura.swarm.inputs.huggingface.gpu_layers import base_layers
+from murmura.swarm.inputs.huggingface.narrow_products import base_layers
 from murmura.swarm.inputs.huggingface.streaming import layer_matrices
 from murmura.swarm.inputs.huggingface.weights import bits_of
 from murmura.swarm.inputs.model_files.cache_folder import mapping
