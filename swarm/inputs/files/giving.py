@@ -43,7 +43,7 @@ class GivenFiles:
         """`wait_s` returns how long a chunk of this size for a peer must wait for the link."""
         self._wait_s = wait_s
         self._files: dict[str, _Given] = {}
-        self._on_request: dict[str, list[Path]] = {}
+        self._on_request: dict[str, Path] = {}
         self.bytes_given = 0
         self.copies_of: Callable[[str], Iterable[Path]] = lambda sha256: ()
         """Returns where a file may be that is only hashed when a member asks for it."""
@@ -65,7 +65,7 @@ class GivenFiles:
 
     def offer_on_request(self, path: Path, sha256: str) -> None:
         """Like `offer`, but the file is only read once a member asks for it."""
-        self._on_request[sha256] = [path]
+        self._on_request[sha256] = path
 
     async def offer_content(self, name: str, content: bytes) -> None:
         """Serve a list from memory, where it needs no disk space and cannot be deleted."""
@@ -90,8 +90,12 @@ class GivenFiles:
         """Serve whichever chunks of a file are present at request time."""
         self._files[manifest.part] = _Given(path, manifest, is_sparse=True, elsewhere=elsewhere)
 
+    def _places_of(self, sha256: str) -> Iterable[Path]:
+        offered = self._on_request.get(sha256)
+        return [offered] if offered else self.copies_of(sha256)
+
     async def _offer_copy(self, sha256: str) -> None:
-        for path in self._on_request.get(sha256) or self.copies_of(sha256):
+        for path in self._places_of(sha256):
             async with self._hashing:
                 if await self.serves(sha256):
                     return
