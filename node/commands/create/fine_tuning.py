@@ -75,10 +75,10 @@ def design(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Design:
     )
 
 
-def samples_min(data: Dataset, *, has_weights: bool) -> int:
-    """Return the length of the shortest default run on this data."""
+def samples_min(data: Dataset, *, has_weights: bool, batch: int = BATCH) -> int:
+    """Return the length of the shortest default run on this data, in which a step has this batch."""
     sequences = data.sequences
-    samples = STEPS_MIN * min(BATCH, sequences)
+    samples = STEPS_MIN * min(batch, sequences)
     if data.teach == "facts":
         return sequences * max(FACT_PASSES, math.ceil(samples / sequences))
     # Further passes would make the model worse, unless it learns labels.
@@ -93,7 +93,10 @@ def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
     data = found.data
     per_second = choices.flops(found.machine) / token_flops(model)
     per_second *= data.sequence_tokens / data.work_tokens(staged=bool(choices.stages))
-    least = samples_min(data, has_weights=found.has_weights)
+    counted = (
+        _usual_batch(choices, found, 0) if _memorizes_quickly(choices, found, model) else BATCH
+    )
+    least = samples_min(data, has_weights=found.has_weights, batch=counted)
     tokens = choices.length.in_whole_passes(
         per_pass=data.tokens,
         per_second=per_second,
@@ -111,6 +114,12 @@ def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
         steps=steps,
         evaluate_every=max(5, steps // 20),
     )
+
+
+def _memorizes_quickly(choices: Choices, found: Findings, model: HuggingFaceSpec) -> bool:
+    """Tell whether `STEPS_MIN` small steps teach a few facts. Adapters and narrow models need more."""
+    tunes_all = found.has_weights and not (model.lora or choices.own_data)
+    return tunes_all and found.data.teach == "facts" and model.width >= _NARROW_WIDTH
 
 
 def _usual_passes(found: Findings) -> int:

@@ -255,6 +255,21 @@ def test_only_a_run_that_can_wait_for_members_gets_a_failover(options, seconds, 
     assert said in screen(planned)
 
 
+@pytest.mark.parametrize(
+    ("rows", "options", "steps", "batch"),
+    [
+        (12, {"all_weights": True}, 60, 4),
+        (5, {"all_weights": True}, 60, 4),
+        (40, {"all_weights": True}, 200, 4),
+        (12, {"all_weights": True, "members": 2}, 60, 8),
+        (12, {"rank": 16}, 120, 4),
+    ],
+)
+def test_all_weights_learn_few_facts_in_half_the_steps_of_adapters(rows, options, steps, batch):
+    training = plan(replace(FAQ, rows=rows), MACHINES["4090"], **options).run.training
+    assert (training.steps, training.batch) == (steps, batch)
+
+
 def test_join_forecasts_the_disk_as_train_does(monkeypatch):
     monkeypatch.setattr(lending, "job_seconds", lambda *_: 30.0)  # as on that card
     planned = plan(FAQ, MACHINES["4090"])
