@@ -104,10 +104,9 @@ def _costs(run: RunSpec, state: RunState, config: NodeConfig, storage: Storage) 
         forecast.append(f"Traffic: {traffic_summary(run, hardware, nodes)}.")
     disk = max(storage.download_bytes or 0, storage.download_bytes_max)
     if storage.checkpoint_bytes and (model := run.model.transformer):
-        kept = config.checkpoints_kept
-        disk += DiskUse.of(
-            run, model, kept, memory=local_memory(config), seconds=seconds
-        ).state_bytes
+        host = local_memory(config)
+        use = DiskUse.of(run, model, config.checkpoints_kept, memory=host, seconds=seconds)
+        disk += use.state_bytes
     if disk:
         needs.append(f"Disk: about {size_text(disk)}.")
     if needs:

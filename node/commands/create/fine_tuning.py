@@ -93,10 +93,9 @@ def _work(choices: Choices, found: Findings, model: HuggingFaceSpec) -> Work:
     data = found.data
     per_second = choices.flops(found.machine) / token_flops(model)
     per_second *= data.sequence_tokens / data.work_tokens(staged=bool(choices.stages))
-    counted = (
-        _usual_batch(choices, found, 0) if _memorizes_quickly(choices, found, model) else BATCH
-    )
-    least = samples_min(data, has_weights=found.has_weights, batch=counted)
+    is_quick = _memorizes_quickly(choices, found, model)
+    least_batch = _usual_batch(choices, found, 0) if is_quick else BATCH
+    least = samples_min(data, has_weights=found.has_weights, batch=least_batch)
     tokens = choices.length.in_whole_passes(
         per_pass=data.tokens,
         per_second=per_second,

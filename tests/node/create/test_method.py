@@ -1,10 +1,9 @@
-from types import SimpleNamespace
-
 import pytest
 
 from murmura.node.commands.create.choices import Choices
 from murmura.node.commands.create.run_file import create_run_file
 from murmura.node.errors import ConfigError
+from murmura.node.machine.host.config import NodeConfig
 from murmura.node.stored.forecast import comparison, measuring
 from murmura.node.stored.run_file.reading import check_node_options
 from murmura.swarm.collective.methods import method_named
@@ -41,7 +40,7 @@ def test_plan_suggests_the_method_that_new_chooses(tmp_path, monkeypatch):
     monkeypatch.setattr(measuring, "measure_mode", lambda *_: [Measured("model", 20.0, "")])
     monkeypatch.setattr(comparison, "in_other_modes", lambda run, nodes: [run])
     monkeypatch.setattr(measuring, "cap_library_threads", lambda _: None)
-    config, suggested = SimpleNamespace(compute_threads=1, checkpoints_kept=3), []
+    config, suggested = NodeConfig(threads=1), []
     for upload in (1e4 * 1.3**power for power in range(30)):
         planned = comparison.plans(run, config, nodes=4, upload_bytes_s=upload, seconds=0)
         best = best_method(run, 4, MemberSpeed(1 / 20, 0.0, upload))
