@@ -69,7 +69,9 @@ def plans(
     found = list(in_other_modes(run, nodes))
     possible = [other for other in found if isinstance(other, RunSpec)]
     impossible = [other for other in found if isinstance(other, str)]
+    host = memory[0] if memory else None
     if compute is None:
+        host = host or local_memory(config)
         compute, left_out = measure_speed(possible, config, seconds)
         possible = [other for other in possible if other.mode in compute.parts_by_mode]
         impossible += left_out
@@ -84,7 +86,6 @@ def plans(
     result = Planned(hardware.alone_samples_per_second(run), tuple(planned), tuple(impossible))
     if model := run.model.transformer:
         job_s = next((plan.job_seconds for plan in planned if plan.mode == run.mode), math.inf)
-        host = memory[0] if memory else local_memory(config)
         disk = DiskUse.of(run, model, config.checkpoints_kept, memory=host, seconds=job_s)
         result = replace(result, disk_bytes=disk.state_bytes)
     shares_work = info_of(run.mode).shares_work(run)

@@ -14,6 +14,7 @@ from murmura.node.commands.create.job_time import duration_advice
 from murmura.node.commands.create.streamed import check_disk
 from murmura.node.errors import ConfigError
 from murmura.node.machine.host.config import NodeConfig
+from murmura.node.stored.forecast import comparison
 from murmura.node.stored.forecast.cards import card_named
 from murmura.node.stored.forecast.comparison import best_plan, plans
 from murmura.node.stored.forecast.hardware import FlopRate
@@ -286,6 +287,13 @@ def test_plan_forecasts_the_disk_as_train_does():
     found = plans(planned.run, NodeConfig(), nodes=1, upload_bytes_s=2.5e6, seconds=0, **machine)
     said = f"Disk: about {size_text(found.disk_bytes)} for the run"
     assert any(said in note for note in planned.notes if note.topic is Topic.DISK)
+
+
+def test_a_plan_for_a_stated_speed_does_not_read_this_machines_memory(monkeypatch):
+    monkeypatch.setattr(comparison, "local_memory", lambda _: pytest.fail("it may query a GPU"))
+    planned = plan(FAQ, MACHINES["4090"])
+    stated = {"upload_bytes_s": 2.5e6, "compute": planned.hardware.compute}
+    assert plans(planned.run, NodeConfig(), nodes=1, seconds=0, **stated).disk_bytes
 
 
 def test_join_and_plan_count_the_file_of_streamed_layers(monkeypatch):
