@@ -48,7 +48,7 @@ class Process:
         self.trained_s = 0.0
         """When it last began to train a layer."""
         self.computed_s = 0.0
-        """The same, with or without gradients."""
+        """When it last began a layer in either direction, with or without gradients."""
         self.chunks_done = 0
         """See `swarm.runtime.hosting.progress.chunks_done`."""
         self.stdin = io.StringIO()

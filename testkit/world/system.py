@@ -76,7 +76,7 @@ def _run_child(main: Callable[[], Awaitable[Any]], seed: int, sender: Connection
         _install_entropy(seed)
         _install_clocks(clock)
         _install_sockets()
-        _install_computing()
+        _install_computing(clock)
         processes.install()
         trio.run(report, clock=clock, instruments=[processes.Scheduler()])
     finally:
@@ -165,9 +165,18 @@ def _close_at_exit(sock: socket.socket) -> None:
         process.resources.callback(close)
 
 
-def _install_computing() -> None:
-    """Every layer of every mode's model calls attention, so that is where time passes."""
+def _install_computing(clock: trio.testing.MockClock) -> None:
+    """Every layer of every mode's model calls attention, so that is where time passes.
+
+    A backward pass takes no further time. It is work too, and may begin long after the last
+    attention, because a mixture waits for its experts in between.
+    """
     attention = torch.nn.functional.scaled_dot_product_attention
+    backward = torch.autograd.backward
+
+    def note_work(*_: object) -> None:
+        if process := processes.CURRENT.get():
+            process.computed_s = clock.current_time()
 
     async def compute(process: processes.Process, sequences: int, is_training: bool) -> None:
         process.computed_s = trio.current_time()
@@ -178,8 +187,16 @@ def _install_computing() -> None:
     def timed_attention(query: torch.Tensor, *arguments: Any, **options: Any) -> torch.Tensor:
         if (process := processes.CURRENT.get()) and process.layer_s:
             threads.wait(compute, process, len(query), torch.is_grad_enabled())
-        return attention(query, *arguments, **options)
+        output = attention(query, *arguments, **options)
+        if output.grad_fn is not None:
+            output.grad_fn.register_prehook(note_work)
+        return output
+
+    def noted_backward(*arguments: Any, **options: Any) -> None:
+        note_work()
+        backward(*arguments, **options)
 
     torch.set_num_threads(1)
     torch.nn.functional.scaled_dot_product_attention = timed_attention
+    torch.autograd.backward = noted_backward
     packing._MASKED_TOKENS_MAX = 0  # otherwise short rows would not call it
