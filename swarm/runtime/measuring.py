@@ -23,12 +23,19 @@ class Measured:
     """The part of a step's time that a smaller batch does not save, if it was measured."""
 
 
-def rate(call: Callable[[], object], seconds: float) -> float:
-    """Return calls per second, measured over about `seconds`. Makes at least one call."""
+def rate(call: Callable[[], object], seconds: float, *, is_warm: bool = False) -> float:
+    """Return calls per second, measured over about `seconds`. Makes at least one call.
+
+    Args:
+      is_warm: a slow first call is not slow because it is the first. Warmup calls that take all of
+        the time are then the measurement.
+    """
     began_s = time.perf_counter()
-    for _ in range(_WARM_CALLS):
+    for count in range(1, _WARM_CALLS + 1):
         call()
-        if time.perf_counter() > began_s + seconds:
+        if (took_s := time.perf_counter() - began_s) > seconds:
+            if is_warm:
+                return count / took_s
             break
     count = 0
     began_s = time.perf_counter()

@@ -54,7 +54,7 @@ def _speed(run: RunSpec, learner: Learner, seconds: float) -> tuple[float, float
     batches = learner.batches
     batch = run.training.batch
     samples = _samples_within(learner, step, batch, seconds)
-    trained_s = 1 / rate(step, seconds)
+    trained_s = 1 / rate(step, seconds, is_warm=samples < batch)
     if samples < batch:
         step_s = 0.0 if run.is_zeroth_order else min(trained_s, _step_s(learner))
         trained_s = (trained_s - step_s) * batch / samples + step_s

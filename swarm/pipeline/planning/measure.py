@@ -32,7 +32,8 @@ def measure(run: RunSpec, path: str, seconds: float, *, device: str = "auto") ->
     pipeline = pipeline_of(run)
     for stage in range(pipeline.stages):
         hosted = open_stage(run, stage, device, _SPARE_BYTES)
-        microbatch_s = 1 / rate(_microbatch(hosted), seconds / pipeline.stages)
+        is_warm = hosted.device.type == "cpu"  # a GPU loads its kernels in the first call
+        microbatch_s = 1 / rate(_microbatch(hosted), seconds / pipeline.stages, is_warm=is_warm)
         if pipeline.rehearsal:
             microbatch_s *= 1 + pipeline.rehearsal.work_tokens(staged=True) / pipeline.model.context
         step_s = min(_step_s(hosted) for _ in range(_STEPS))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import json
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -64,6 +65,15 @@ def test_a_rate_is_calls_a_second_and_at_least_one_is_made() -> None:
     calls = []
     assert rate(lambda: calls.append(1), 0.0) > 0
     assert len(calls) == 2  # one of them warms up; where there is time, two do
+
+
+@pytest.mark.parametrize(("call_s", "calls"), [(12.0, 1), (6.0, 2), (1.0, 12)])
+def test_slow_calls_that_need_no_warmup_are_not_repeated(monkeypatch, call_s, calls) -> None:
+    made = []
+    clock = SimpleNamespace(perf_counter=lambda: len(made) * call_s)
+    monkeypatch.setattr("murmura.swarm.runtime.measuring.time", clock)
+    assert rate(lambda: made.append(1), 10.0, is_warm=True) == pytest.approx(1 / call_s)
+    assert len(made) == calls
 
 
 @pytest.mark.process
