@@ -296,10 +296,8 @@ class Replica:
 
     def load(self, tensors: Mapping[str, Tensor], histories: Sequence[History]) -> None:
         """Load the whole outer state, and restart the local model from it."""
-        layout = self.learner.layout
         for group, vector in self.outer.vectors().items():
-            for name, view in layout.views(vector).items():
-                spool.copy_into(view, tensors[f"{group}/{name}"])
+            self.learner.layout.fill(vector, tensors, prefix=f"{group}/")
         self.histories = list(histories)
         self.roll_back()
 

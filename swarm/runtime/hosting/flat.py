@@ -83,10 +83,10 @@ class FlatLayout:
         """Copy tensors, given in the order of `pieces`, into the vector `out`."""
         return torch.cat([tensor.reshape(-1) for tensor in tensors], out=out)
 
-    def fill(self, vector: Tensor, tensors: Mapping[str, Tensor]) -> Tensor:
+    def fill(self, vector: Tensor, tensors: Mapping[str, Tensor], prefix: str = "") -> Tensor:
         """Copy named tensors into a vector (elements,), and return it. Either may be spooled."""
         for name, view in self.views(vector).items():
-            spool.copy_into(view, tensors[name])
+            spool.copy_into(view, tensors[prefix + name])
         return vector
 
     def adopt(self, module: nn.Module) -> Tensor:
