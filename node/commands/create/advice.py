@@ -89,7 +89,7 @@ def _length_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[
         yield Topic.LENGTH.warning(
             f"the run repeats its data {passes:,.0f} times, so the model may only memorize"
             f" it. This data suits about {size:,.0f} parameters: add text, choose a smaller model,"
-            f" or use `murmura new PATH --passes {scaling_rules.PASSES_MAX}`"
+            f" or use `murmura new PATH --epochs {scaling_rules.PASSES_MAX}`"
         )
 
 
@@ -122,7 +122,7 @@ def _disk_advice(run: RunSpec, choices: Choices, found: Findings) -> Iterator[No
     kept = found.machine.checkpoints_kept
     use = DiskUse.of(run, model, kept, memory=found.machine.memory, seconds=seconds)
     yield Topic.DISK.summary(
-        f"Disk: about {size_text(use.state_bytes)} for the run,"
+        f"Disk: about {size_text(use.state_bytes)} for the run at its peak,"
         f" and up to {size_text(use.result_bytes)} for the result"
     )
     if use.state_bytes > (free := found.machine.free_disk_bytes):
