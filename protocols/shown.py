@@ -59,6 +59,11 @@ def size_text(byte_count: float) -> str:
     return f"{byte_count / 1e9:,.1f} GB" if byte_count >= 1e9 else f"{byte_count / 1e6:.1f} MB"
 
 
+def rate_text(per_second: float) -> str:
+    """`1,234.5`, `0.047`: a large model on a CPU takes minutes for a sample."""
+    return f"{per_second:,.1f}" if per_second >= 1 else f"{per_second:.2g}"
+
+
 def parameters_text(count: int) -> str:
     """`0.66M`, `135M`, `1.7B`."""
     millions = count / 1e6

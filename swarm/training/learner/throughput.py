@@ -61,4 +61,4 @@ class RecentBatches:
         times_s = self._times_s
         if len(times_s) < 2 or times_s[-1] == times_s[0]:
             return None
-        return round((sum(self._sizes) - self._sizes[0]) / (times_s[-1] - times_s[0]), 1)
+        return (sum(self._sizes) - self._sizes[0]) / (times_s[-1] - times_s[0])

@@ -54,6 +54,14 @@ def test_a_stated_speed_replaces_the_benchmark_in_every_mode(planned):
     assert [row["fits"] for row in found["plans"]] == [None] * 3
 
 
+def test_a_slow_machine_is_not_shown_as_standing_still(tmp_path, capsys):
+    assert cli(["plan", str(write_run(tmp_path)), "--tokens-per-second", "10"]) == 0
+    shown = capsys.readouterr().out
+    assert "with the whole model: 0.02 samples/s" in shown
+    rows = [line.split() for line in shown.splitlines() if line.startswith(("collective ", "1 "))]
+    assert [float(row[1]) > 0 for row in rows] == [True, True]
+
+
 @pytest.mark.process
 def test_a_stated_speed_loads_no_torch(tmp_path):
     code = "import sys; from murmura.node.commands.cli.entry import run; sys.exit(run(sys.argv[1:]) or 'torch' in sys.modules)"

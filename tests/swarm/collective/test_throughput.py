@@ -44,6 +44,13 @@ def test_the_own_rate_counts_actual_batch_sizes():
     assert (pace.samples_per_second, pace.samples_trained) == (3, 14)
 
 
+def test_a_slow_machine_has_a_rate_too():
+    pace = RecentBatches(4)
+    for now_s in (0.0, 100.0):
+        pace.trained(now_s, 1.0)
+    assert pace.samples_per_second == pytest.approx(0.04)
+
+
 def test_the_final_speedup_is_that_of_the_clock():
     """Alone, 100 steps of 1 s and 10 evaluations of 5 s take 150 s. Two peers evaluate half as often."""
     throughput, now_s = Throughput(8, evaluate_every=10), 0.0
