@@ -28,7 +28,7 @@ AT_MOST: Final = {
 }
 RECORDS: Final = {
     "largest_mixture_billions": Record(4.29, noise=0.1),
-    "moe_bytes_ratio": Record(0.52, noise=0.01),
+    "moe_bytes_ratio": Record(0.52, noise=0.03),  # 1.5 times the range in docs/results.md
 }
 """The other figures vary with the seed and the text by as much as their goals allow."""
 _PARTS: Final = ("memory", "largest", "quality", "rows")

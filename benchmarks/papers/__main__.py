@@ -48,7 +48,7 @@ AT_LEAST: Final = {
 AT_MOST: Final = {"verified_loss_ratio": 1.05, "attackers_not_banned": 0, "honest_banned": 0}
 RECORDS: Final = {
     "dmoe_throughput_at_200ms": Record(0.96, noise=0.03),
-    "verified_loss_ratio": Record(1.053, noise=0.01),
+    "verified_loss_ratio": Record(1.053, noise=0.017),  # 1.5 times the range in docs/results.md
 }
 _SEEDS: Final = 2
 
