@@ -188,8 +188,11 @@ class AdaptivePlanning:
         self.roster.note_call(peer, call)
         if self.assignment.is_over or call.line in fragment.hashes[1:]:
             return announcements.called(self._state, peer, call)
+        if self._began_alone:  # once our round is applied, the caller hears that it is overtaken
+            self._state.calls.note(peer, call, fragment)
         is_averaging = fragment.round != "none" and not self.assignment.is_outside
-        is_in_step = is_averaging and peer in self.roster.members()
+        is_founders_round = self.assignment.has_lone_start and not self.assignment.plan.shares
+        is_in_step = is_averaging and not is_founders_round and peer in self.roster.members()
         if call.line != fragment.lineage_hash and not is_in_step:
             self._state.progress.doubt(self._state.now_s)
         return ()

@@ -134,7 +134,9 @@ class World:
     """Nodes, a directory that names all of them, and an averager that never errs unless told to."""
 
     def __init__(self, spec: CollectiveSpec, *, steps: int, seed: int = 0, batch: int = 8) -> None:
-        self.budget = Budget(steps, batch, RECIPES[spec.recipe]) if spec.recipe else None
+        self.budget = None
+        if spec.recipe:
+            self.budget = Budget(steps, batch, RECIPES[spec.recipe], spec.spares)
         self.spec = spec
         self.schedule = Schedule(spec.fragments, spec.local_steps, steps)
         self.now_s = 0.0
