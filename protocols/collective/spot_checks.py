@@ -18,6 +18,7 @@ from typing import Final
 
 from murmura.protocols.averaging.messages import MEMBERS_MAX
 from murmura.protocols.collective.plan import CONFIRMED_MAX, Plan, Share, WorkReport
+from murmura.protocols.collective.planner import SPEED_RATIO_MAX
 from murmura.protocols.collective.recipe import ROUNDS_MIN, Budget
 
 PAIRS_MAX: Final = 32
@@ -92,7 +93,9 @@ class Verifier:
 
     def choose(self, plan: Plan, reports: Mapping[bytes, WorkReport]) -> SpotCheck | None:
         """Return the check of a round whose mean was accepted, if one is due."""
-        fast = [s for s in plan.shares if s.name in reports and _is_fast(s, reports[s.name])]
+        slowest_s = max((share.sample_s for share in plan.shares), default=0.0)
+        present = (share for share in plan.shares if share.name in reports)
+        fast = [share for share in present if _is_fast(share, reports[share.name], slowest_s)]
         usual_s = statistics.median_high(share.sample_s for share in plan.shares) if fast else 0.0
         self.delay_s = min(_DELAY_MAX_S, 2 * PAIRS_MAX * usual_s)
         others = [share for share in fast if share.name != self._own]
@@ -140,8 +143,10 @@ class Verifier:
         return record.score is not None
 
 
-def _is_fast(share: Share, report: WorkReport) -> bool:
-    return share.boost > 1 or 0 < _CLAIM_RATIO * report.sample_s < share.sample_s
+def _is_fast(share: Share, report: WorkReport, slowest_s: float) -> bool:
+    """Speeds vary with the rows and the load. The planner accepts those within its cap untested."""
+    exceeds_cap = SPEED_RATIO_MAX * report.sample_s < slowest_s
+    return share.boost > 1 or (exceeds_cap and 0 < _CLAIM_RATIO * report.sample_s < share.sample_s)
 
 
 def _assigned(share: Share, earlier: Sequence[range]) -> tuple[range, ...]:

@@ -104,6 +104,18 @@ def test_the_longest_report_fits_into_a_note():
     decode(Member, encode(Member(peer(0), 1.0, 0.0, to_bytes(report))))
 
 
+@pytest.mark.parametrize(("sample_s", "is_tested"), [(0.5, False), (0.13, False), (0.1, True)])
+def test_a_member_that_speeds_up_is_tested_only_beyond_the_cap(sample_s, is_tested):
+    shares = tuple(
+        Share(name=name, batch=8, target=8, start=8 * index, count=8, sample_s=1.0)
+        for index, name in enumerate((SLOW[0], FAST))
+    )
+    verifier = Verifier(SLOW[0], BUDGET, random.Random(0))
+    reports = {FAST: WorkReport(samples=8, sample_s=sample_s)}
+    check = verifier.choose(Plan(version=1, done=0, cursor=16, shares=shares), reports)
+    assert (check is not None, verifier.delay_s > 0) == (is_tested, is_tested)
+
+
 def plan_at(start, count, backlog=0):
     share = Share(name=FAST, batch=8, target=8, start=start, count=count, backlog=backlog, boost=2)
     return Plan(version=1, done=0, cursor=start + count, shares=(share,))
