@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
+from murmura.protocols.averaging.contacts import Contacts
 from murmura.protocols.collective.adaptive.planning import adaptive_collective
 from murmura.protocols.collective.collective import Collective
 from murmura.protocols.collective.events import (
@@ -377,7 +378,7 @@ class World:
         if who in group.cancelled:
             self.feed(who, RoundMissed(self.now_s, index, version))
             return
-        if group.closed or (self.budget and not self._admits(group, who)):
+        if group.closed:
             self.feed(who, RoundMissed(self.now_s, index, version))
             return
         group.members[who] = wanted.weight
@@ -393,17 +394,21 @@ class World:
         if 1 < len(group.members) == sum(n.alive and not n.left for n in self.nodes.values()):
             self._close(group, index, version)
 
-    def _admits(self, group: Group, who: PeerID) -> bool:
-        """The first member stands for the rendezvous peer."""
-        first = next(iter(group.members), who)
+    def _surplus(self, group: Group) -> list[PeerID]:
+        """The first member stands for the rendezvous peer, which prefers the peers that it expects."""
+        first = next(iter(group.members))
         gathering = self.nodes[first].core.planning.gathering
-        is_welcome = not gathering.is_closed or who == first or who in gathering.peers
-        return is_welcome and len(group.members) < self.spec.group_max
+        contacts = Contacts(first)
+        contacts.restrict(gathering.peers, is_closed=gathering.is_closed)
+        return contacts.surplus(group.members, self.spec.group_max)
 
     def _close(self, group: Group, index: int, version: int) -> None:
         if group.closed:
             return
         group.closed = True
+        for who in self._surplus(group) if self.budget and group.members else ():
+            del group.members[who]
+            self._soon(0.0, who, lambda: RoundMissed(self.now_s, index, version))
         self.lone_timeouts += [self.nodes[who].left for who in group.members] == [False]
         sides: dict[PeerID, dict[PeerID, int]] = {}
         counts = self.misses_the_end
