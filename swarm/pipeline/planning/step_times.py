@@ -38,7 +38,7 @@ class StepTimes:
     @property
     def samples_per_second(self) -> float | None:
         """None before the second step."""
-        return round(self._run.training.batch / self._recent_s, 3) if self._recent_s else None
+        return self._run.training.batch / self._recent_s if self._recent_s else None
 
     @property
     def typical_s(self) -> float:
