@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.affinity import allowed_cores
+from benchmarks.job.gauge import Gauge
 from benchmarks.loopback import USUAL
 from murmura.node.errors import NodeError
 from murmura.node.machine.control.local import MURMURA, LocalNode
@@ -32,6 +33,8 @@ class Job:
     forecast_s: float
     first_step_s: float
     last_step_s: float
+    gflops: float
+    """The mean speed of its cores."""
 
     def figures(self, name: str) -> dict[str, float]:
         return {
@@ -40,6 +43,7 @@ class Job:
             f"{name}_forecast_error": abs(self.forecast_s / self.seconds - 1),
             f"{name}_first_step_seconds": self.first_step_s,
             f"{name}_end_seconds": self.seconds - self.last_step_s,
+            f"{name}_core_gflops": self.gflops,
         }
 
 
@@ -60,7 +64,7 @@ def run_job(folder: Path, nodes: int, arguments: Sequence[str | Path]) -> Job:
         raise NodeError("`murmura new` failed", new.stderr)
     run_file.write_text(new.stdout)
     run = read_run_file(run_file)
-    with ExitStack() as stack:
+    with Gauge(allowed_cores()[:nodes]) as gauge, ExitStack() as stack:
 
         def start(index: int, *role: str) -> LocalNode:
             flags = (*role, *USUAL, "--exit-when-done")
@@ -80,6 +84,7 @@ def run_job(folder: Path, nodes: int, arguments: Sequence[str | Path]) -> Job:
         forecast_s=stated_seconds(new.stderr, nodes),
         first_step_s=min(steps_s, default=ended_s) - began_s,
         last_step_s=max(steps_s, default=ended_s) - began_s,
+        gflops=gauge.gflops,
     )
 
 

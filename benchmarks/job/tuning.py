@@ -60,7 +60,9 @@ def figures(
         found[f"{name}_speed_to_trl"] = trl_s / job.seconds
         found |= job.figures(name) | {f"{name}_test_loss": losses[name]}
         if name != "job" and "job" in jobs:
-            found[f"{name}_to_one"] = jobs["job"].seconds / job.seconds
+            one = jobs["job"]
+            speed = found[f"{name}_to_one"] = one.seconds / job.seconds
+            found[f"{name}_to_one_on_equal_cores"] = speed * one.gflops / job.gflops
     return found
 
 

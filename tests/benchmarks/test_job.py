@@ -27,3 +27,7 @@ def test_a_daemon_and_two_stages_run_from_new_to_an_export_that_peft_scores(tmp_
     for name in ("job", "stages"):
         assert found[f"{name}_test_loss"] < found["untuned_test_loss"]
         assert 0 < found[f"{name}_first_step_seconds"] <= found[f"{name}_seconds"]
+    work = {
+        name: found[f"{name}_seconds"] * found[f"{name}_core_gflops"] for name in ("job", "stages")
+    }
+    assert found["stages_to_one_on_equal_cores"] == pytest.approx(work["job"] / work["stages"])
