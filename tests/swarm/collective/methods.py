@@ -4,6 +4,11 @@ from dataclasses import replace
 
 from murmura.protocols.run import AdamWSpec
 from testkit.attacks.defended import EARLIER
+from testkit.swarm.example_methods import load_example
+
+Median = load_example("median_method")["Median"]
+load_example("lgreco_method")
+load_example("sparseloco_method")
 
 LEARNED = 0.8
 """The loss starts at 2.3."""

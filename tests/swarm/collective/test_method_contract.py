@@ -25,12 +25,9 @@ from testkit.attacks.small_run import small_run
 from testkit.swarm.collective.replicas import born
 from testkit.swarm.example_methods import load_example
 from testkit.virtual.swarm import Machine, simulate
-from tests.swarm.collective.methods import FIRST_ORDER, LEARNED, ONE_BYTE, SLOWLY_LEARNED
+from tests.swarm.collective.methods import FIRST_ORDER, LEARNED, ONE_BYTE, SLOWLY_LEARNED, Median
 
 pytestmark = pytest.mark.trio
-Median = load_example("median_method")["Median"]
-load_example("lgreco_method")
-load_example("sparseloco_method")
 
 
 first_order = pytest.mark.parametrize("run", FIRST_ORDER, indirect=True)
