@@ -59,9 +59,9 @@ def size_text(byte_count: float) -> str:
     return f"{byte_count / 1e9:,.1f} GB" if byte_count >= 1e9 else f"{byte_count / 1e6:.1f} MB"
 
 
-def rate_text(per_second: float) -> str:
-    """`1,234.5`, `0.047`: a large model on a CPU takes minutes for a sample."""
-    return f"{per_second:,.1f}" if per_second >= 1 else f"{per_second:.2g}"
+def figure_text(value: float, digits: int = 4) -> str:
+    """`0.1235`, `15,080`: at least this many significant digits."""
+    return f"{value:,.0f}" if abs(value) >= 10 ** (digits - 1) else f"{value:.{digits}g}"
 
 
 def parameters_text(count: int) -> str:

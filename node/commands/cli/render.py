@@ -11,11 +11,11 @@ import click
 from murmura.node.machine.host.hints import complete_hints
 from murmura.node.modes import MODES
 from murmura.node.stored.status_view.facts import Fact
-from murmura.node.stored.status_view.figures import ProgressFigures, figure_text
+from murmura.node.stored.status_view.figures import ProgressFigures
 from murmura.node.stored.status_view.notices import Notice, abridged, failed_dials
 from murmura.node.stored.status_view.roster import roster_facts
 from murmura.node.stored.status_view.view import StatusView, view_of
-from murmura.protocols.shown import duration, listed, shown_all
+from murmura.protocols.shown import duration, figure_text, listed, shown_all
 from murmura.protocols.status.node import LimitsStatus, NodeStatus, ResourcesStatus, named_sections
 
 COLOURS: Final = {"good": "green", "idle": "yellow", "bad": "red"}
@@ -152,7 +152,7 @@ def _value(value: object) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
     if isinstance(value, float):
-        return str(figure_text(value))
+        return figure_text(value)
     if isinstance(value, list):
         return "/".join(str(item) for item in value)
     return str(value)

@@ -34,7 +34,7 @@ from murmura.node.errors import NodeError
 from murmura.node.machine.host.hints import complete_hints
 from murmura.node.stored.status_view.activity import role_text
 from murmura.node.stored.status_view.facts import Fact
-from murmura.node.stored.status_view.figures import figure_text
+from murmura.node.stored.status_view.figures import text_if_known
 from murmura.node.stored.status_view.notices import abridged
 from murmura.node.stored.status_view.roster import roster_facts
 from murmura.node.stored.status_view.sections import section_of
@@ -200,7 +200,7 @@ def _facts(view: StatusView) -> Iterator[Text]:
 
 
 def _figure(value: float | None) -> str:
-    return figure_text(value) or "-"
+    return text_if_known(value) or "-"
 
 
 def _curve(name: str, values: Sequence[float], width: int) -> Text:

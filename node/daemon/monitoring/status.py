@@ -23,7 +23,7 @@ from murmura.node.errors import LostError, NodeError
 from murmura.node.machine.host.logs import utc_text
 from murmura.node.machine.machine import Machine
 from murmura.protocols.member.lifecycle import LifecycleState
-from murmura.protocols.shown import counted, duration, rate_text
+from murmura.protocols.shown import counted, duration, figure_text
 from murmura.protocols.status.node import (
     ComputingStatus,
     LifeStatus,
@@ -157,7 +157,7 @@ def _training_facts(progress: Progress) -> Iterator[str]:
     if progress.finished:
         yield "finished: `murmura export PATH` writes the model"
     elif progress.samples_per_second is not None:
-        yield f"{rate_text(progress.samples_per_second)} samples/s"
+        yield f"{figure_text(progress.samples_per_second)} samples/s"
 
 
 def _lifecycle(machine: Machine, now_unix_s: float) -> LifeStatus:

@@ -25,7 +25,7 @@ from murmura.node.stored.status_view.notices import abridged
 from murmura.node.stored.status_view.view import StatusView, view_of
 from murmura.protocols.learning.answers import answers_text
 from murmura.protocols.member.lifecycle import LifecycleState
-from murmura.protocols.shown import counted, duration, rate_text, shown
+from murmura.protocols.shown import counted, duration, figure_text, shown
 from murmura.swarm.mode import Progress
 
 log = logging.getLogger(__name__)
@@ -66,7 +66,7 @@ def _facts(view: StatusView) -> Iterator[str]:
     if figures.validation_loss is not None:
         yield f"validation loss {figures.validation_loss:.3f}"
     if figures.samples_per_second is not None:
-        yield f"{rate_text(figures.samples_per_second)} samples/s"
+        yield f"{figure_text(figures.samples_per_second)} samples/s"
     others = (figures.members or 1) - 1
     yield f"with {counted(others, 'other')}" if others else "alone"
     if others and figures.speedup is not None:

@@ -21,7 +21,7 @@ from murmura.node.stored.forecast.memory import Memory, forecasts
 from murmura.node.stored.forecast.streaming import slowed_by_streaming
 from murmura.protocols.run import RunSpec
 from murmura.protocols.run.model import Transformer
-from murmura.protocols.shown import rate_text
+from murmura.protocols.shown import figure_text
 from murmura.swarm.runtime.hosting.speedups import suits_cpu_bfloat16
 from murmura.swarm.runtime.planning.estimates import (
     ASSUMED_MEMBERS,
@@ -158,7 +158,7 @@ class SampleRate:
 
     @property
     def name(self) -> str:
-        return f"machines of {rate_text(self.samples_per_second)} samples/s"
+        return f"machines of {figure_text(self.samples_per_second)} samples/s"
 
     def speed(self, run: RunSpec, upload_bytes_s: float) -> MemberSpeed:
         """Return a member's speed on the run, or on its equivalent in another mode."""

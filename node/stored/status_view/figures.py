@@ -9,7 +9,7 @@ from murmura.node.stored.status_view.activity import ActivityView
 from murmura.node.stored.status_view.members import MembersView
 from murmura.node.stored.status_view.roster import Roster
 from murmura.node.stored.status_view.sections import has_exited, section_of
-from murmura.protocols.shown import duration
+from murmura.protocols.shown import duration, figure_text
 from murmura.protocols.status.mode import ModeSection
 from murmura.protocols.status.node import NodeStatus
 from murmura.protocols.status.services import HistorySection, ValidationRow
@@ -49,11 +49,8 @@ class Tile:
     """The page folds it away."""
 
 
-def figure_text(value: float | None) -> str | None:
-    """`0.1235`, `15,080`."""
-    if value is None:
-        return None
-    return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.4g}"
+def text_if_known(figure: float | None) -> str | None:
+    return None if figure is None else figure_text(figure)
 
 
 def figures_of(report: NodeStatus, members: MembersView, activity: ActivityView) -> ProgressFigures:
@@ -118,21 +115,21 @@ def _with_newer(figures: ProgressFigures, validation: ValidationRow | None) -> P
 
 
 def tiles_of(figures: ProgressFigures, activity: ActivityView, roster: Roster) -> Iterator[Tile]:
-    step = figure_text(figures.step)
+    step = text_if_known(figures.step)
     rate = figures.run_samples_per_second or figures.samples_per_second
     if rate and roster.unit != "steps":  # the members' speeds are measured over a longer time
         rate = max(rate, roster.per_second / (figures.tokens_per_sample or 1.0))
     yield Tile("step", f"{step} of {figures.steps:,}" if step and figures.steps else step)
-    yield Tile("training loss", figure_text(figures.loss))
-    validation = figure_text(figures.validation_loss)
+    yield Tile("training loss", text_if_known(figures.loss))
+    validation = text_if_known(figures.validation_loss)
     since = "" if figures.validation_step is None else f" at step {figures.validation_step:,}"
     yield Tile("validation loss", validation and validation + since)
     if rate and figures.tokens_per_sample:
         yield Tile("tokens/s", figure_text(rate * figures.tokens_per_sample))
-    yield Tile("samples/s", figure_text(rate), is_detail=bool(figures.tokens_per_sample))
+    yield Tile("samples/s", text_if_known(rate), is_detail=bool(figures.tokens_per_sample))
     if figures.learning_rate is not None:
         yield Tile("learning rate", f"{figures.learning_rate:.3g}")
-    yield Tile("members", figure_text(figures.members))
+    yield Tile("members", text_if_known(figures.members))
     if activity.seconds_left is not None:
         yield Tile("time left", duration(activity.seconds_left))
     if figures.speedup is not None:
@@ -143,6 +140,6 @@ def tiles_of(figures: ProgressFigures, activity: ActivityView, roster: Roster) -
         yield Tile("local batch", figure_text(figures.local_batch), is_detail=True)
         yield Tile("round length", f"{figures.round_seconds:.1f} s", is_detail=True)
     if figures.best_loss is not None:
-        yield Tile("initial validation loss", figure_text(figures.initial_loss), is_detail=True)
+        yield Tile("initial validation loss", text_if_known(figures.initial_loss), is_detail=True)
         best = f"best validation loss (step {figures.best_step:,})"
         yield Tile(best, figure_text(figures.best_loss), is_detail=True)

@@ -30,7 +30,7 @@ def test_a_line_says_how_far_it_is_how_good_and_with_whom() -> None:
         in_run=True, step=1200, steps=4000, loss=2.34567, samples_per_second=81.23, peers=3
     )
     assert progress_line(progress_view(progress, 5400.0)) == (
-        "step 1,200 of 4,000 · loss 2.346 · 81.2 samples/s · with 2 others · 1 h 30 min left"
+        "step 1,200 of 4,000 · loss 2.346 · 81.23 samples/s · with 2 others · 1 h 30 min left"
     )
 
 

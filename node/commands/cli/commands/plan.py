@@ -32,7 +32,7 @@ from murmura.node.stored.forecast.hardware import FlopRate, Hardware, SampleRate
 from murmura.node.stored.forecast.job import DOWNLOAD_SPEEDUP, job_seconds
 from murmura.node.stored.forecast.stated import StatedMachines
 from murmura.protocols.run.traits import Feature, traits_of
-from murmura.protocols.shown import counted, duration, rate_text, shown, size_text
+from murmura.protocols.shown import counted, duration, figure_text, shown, size_text
 from murmura.swarm.runtime.planning.estimates import ASSUMED_UPLOAD_BYTES_S
 
 if TYPE_CHECKING:
@@ -178,7 +178,7 @@ def command(
         tail = {"tokens_per_sample": sample_tokens, "recommended_mode": best.mode if best else None}
         print_json(head | asdict(planned) | tail)
         return exit_codes.OK
-    alone = rate_text(planned.alone_samples_per_second)
+    alone = figure_text(planned.alone_samples_per_second, digits=3)
     click.echo(f"{one}, with the whole model: {alone} samples/s")
     for line in _lines(planned, run, nodes, upload, Hardware(compute) if compute else None):
         click.echo(shown(line))
@@ -230,7 +230,7 @@ def _lines(
         memory = f"{row.memory_bytes / 2**20:,.0f} MB" if row.memory_bytes else "?"
         speedup = "?" if row.speedup is None else f"{row.speedup:.1f}x"
         yield (
-            f"{row.mode:<12}{rate_text(row.samples_per_second):>12}"
+            f"{row.mode:<12}{figure_text(row.samples_per_second, digits=3):>12}"
             f"{row.times_one_machine:>10.1f}x{speedup:>9}"
             f"{duration(row.job_seconds):>16} {memory:>10}{row.sent_bytes_per_day / 1e9:>10,.1f} GB"
         )
@@ -310,7 +310,7 @@ def _scaling_lines(planned: Planned, run: RunSpec, hardware: Hardware | None) ->
         total_s = job_seconds(run, row.seconds, row.active_nodes, hardware)
         join = "-" if row.join_seconds is None else duration(row.join_seconds)
         yield (
-            f"{row.nodes:<12}{rate_text(row.samples_per_second):>12}{row.speedup:>10.1f}x"
+            f"{row.nodes:<12}{figure_text(row.samples_per_second, digits=3):>12}{row.speedup:>10.1f}x"
             f"{duration(total_s):>16}{row.round_seconds:>9.1f} s{row.local_batch:>13}"
             f"{row.utilization:>10.0%}{join:>14}"
         ) + (f"  ({idle} unused)" if idle else "")
