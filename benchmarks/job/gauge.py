@@ -9,12 +9,9 @@ import time
 from collections.abc import Sequence
 from typing import Final, Self
 
-import numpy as np
-
 from benchmarks.affinity import pin
+from murmura.node.stored.forecast.cpu_speed import product_flops
 
-_SHAPE: Final = (256, 64, 64)
-"""Products of this size stay on one thread, and take a few milliseconds together."""
 _EVERY_S: Final = 0.5
 
 
@@ -40,11 +37,8 @@ class Gauge:
         return statistics.fmean(self._rates) / 1e9
 
     def _measure(self) -> None:
-        left, right, product = np.ones((3, *_SHAPE), np.float32)
         for core in itertools.cycle(self._cores):
             pin([core])
-            began_s = time.thread_time()  # which omits the time that the job has the core
-            np.matmul(left, right, out=product)
-            self._rates.append(2 * left.size * _SHAPE[-1] / (time.thread_time() - began_s))
+            self._rates.append(product_flops(time.thread_time))  # without the job's turns
             if self._ended.wait(_EVERY_S):
                 return

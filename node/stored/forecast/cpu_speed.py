@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import functools
+import time
 import timeit
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -47,8 +49,13 @@ def measured_cpu(threads: int, width: int, *, has_bfloat16: bool = False) -> Flo
 
 @functools.cache
 def core_flops() -> float:
-    """Return one core's FLOP/s in float32 matrix products. Takes some hundredths of a second."""
+    """Return one core's best FLOP/s. Takes some hundredths of a second."""
+    return max(product_flops(time.perf_counter) for _ in range(_TRIALS))
+
+
+def product_flops(clock: Callable[[], float]) -> float:
+    """Return this thread's FLOP/s in a few milliseconds of float32 matrix products."""
     left, right, product = np.ones((3, _MATRICES, _SIDE, _SIDE), np.float32)
     multiply = functools.partial(np.matmul, left, right, out=product)
-    seconds = min(timeit.repeat(multiply, number=_CALLS, repeat=_TRIALS))
+    seconds = timeit.timeit(multiply, timer=clock, number=_CALLS)
     return _CALLS * _MATRICES * 2 * _SIDE**3 / seconds
