@@ -9,6 +9,7 @@ from testkit.preloaded import load_libraries
 
 _MODULES = (
     "multiaddr.codecs.ip4",
+    "murmura.node.commands.cli.commands.export",
     "murmura.node.commands.cli.commands.run",
     "murmura.node.daemon.assembly.daemon",
     "murmura.node.daemon.training.service",
@@ -17,7 +18,7 @@ _MODULES = (
     "murmura.swarm.inputs.huggingface.opening",
     "murmura.swarm.pipeline.mode",
     "testkit.contract.launcher",
-    "testkit.processes.points",
+    "testkit.processes.forked",
 )
 
 for _name in _MODULES:

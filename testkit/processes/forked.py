@@ -1,8 +1,7 @@
-"""Real daemons that start in milliseconds: forked from one process in which torch and the node are loaded already.
+"""Real daemons and commands, forked from one process that has already loaded torch and the node.
 
-What runs is the program a volunteer runs, in a process of its own, with its own p2pd and dht process. Only the import
-of torch, two seconds of a core for every node, is done once for all of them. `test_daemon_process` starts `murmura`
-itself and keeps the difference honest.
+Each has its own process, p2pd and DHT process. Only the imports are shared, which take 4 to 10 s
+of a core. The journeys and `test_daemon_process` start `murmura` itself.
 """
 
 from __future__ import annotations
@@ -13,12 +12,18 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from multiprocessing.context import ForkServerContext, ForkServerProcess
 from pathlib import Path
 from typing import Final
 
-from testkit.node.processes import Daemon
+from murmura.node.commands.cli import main
+from murmura.node.machine.control.local import MURMURA
+from testkit.node.processes import Daemon, environment
+from testkit.patience import PATIENCE_S
+from testkit.processes.points import install
 
 _CLONE_NEWNET: Final = 0x40000000
 
@@ -47,20 +52,35 @@ class ForkedDaemon(Daemon):
         """Folder beside the node's own for what it is told, and what it writes down, for the tests."""
         return self.paths.state_dir.with_name(f"{self.paths.state_dir.name}.witness")
 
+    def command(self, *arguments: str) -> subprocess.CompletedProcess[str]:
+        state_dir = self.paths.state_dir
+        return forked_murmura(*arguments, "--state-dir", str(state_dir), home=state_dir)
+
     def _spawn(self, arguments: Sequence[str], environ: Mapping[str, str]) -> Forked:
         self.witness.mkdir(exist_ok=True)
-        files = str(self.out), str(self.log), str(self.witness)
-        network = str(self._network or "")
-        return Forked(_be_a_node, (list(arguments), dict(environ), *files, network, self._program))
+        program = self._program or partial(_main_with_points, self.witness)
+        return Forked(
+            partial(_become, program, arguments, environ, self.out, self.log, self._network)
+        )
+
+
+def forked_murmura(*arguments: str, home: Path) -> subprocess.CompletedProcess[str]:
+    """Run one command to its end."""
+    with tempfile.TemporaryDirectory() as folder:
+        out, log = Path(folder, "out"), Path(folder, "log")
+        process = Forked(partial(_become, main, arguments, environment(home), out, log))
+        try:
+            code = process.wait(PATIENCE_S)
+        finally:
+            process.kill()
+        return subprocess.CompletedProcess(arguments, code, out.read_text(), log.read_text())
 
 
 class Forked:
     """A forked process, with what tests use of subprocess.Popen."""
 
-    def __init__(self, work: Callable[..., None], arguments: tuple[object, ...]) -> None:
-        self._process: ForkServerProcess = _server().Process(
-            target=work, args=arguments, daemon=True
-        )
+    def __init__(self, work: Callable[[], None]) -> None:
+        self._process: ForkServerProcess = _server().Process(target=work, daemon=True)
         self._process.start()
         assert self._process.pid is not None
         self.pid = self._process.pid
@@ -96,16 +116,15 @@ def _server() -> ForkServerContext:
     return context
 
 
-def _be_a_node(
-    arguments: list[str],
-    environ: dict[str, str],
-    out: str,
-    log: str,
-    witness: str,
-    network: str,
-    program: Callable[[], None] | None,
+def _become(
+    program: Callable[[], None],
+    arguments: Sequence[str],
+    environ: Mapping[str, str],
+    out: Path,
+    log: Path,
+    network: Path | None = None,
 ) -> None:
-    """Become `murmura` with these arguments. Runs in the new process."""
+    """Run a program as `murmura` with these arguments. Called in the new process."""
     if network:
         _enter(network)
     os.environ.clear()
@@ -119,17 +138,16 @@ def _be_a_node(
         os.dup2(opened, descriptor)
         os.close(opened)
     sys.argv = ["murmura", *arguments]
-    if program is not None:
-        program()
-        return
-    from murmura.node.commands.cli import main
-    from testkit.processes.points import install
+    sys.orig_argv = [*MURMURA, *arguments]  # a restart executes it
+    program()
 
-    install(Path(witness))
+
+def _main_with_points(witness: Path) -> None:
+    install(witness)
     main()
 
 
-def _enter(network: str) -> None:
+def _enter(network: Path) -> None:
     """Move this process, which has one thread, into a network namespace."""
     libc = ctypes.CDLL(None, use_errno=True)
     descriptor = os.open(network, os.O_RDONLY)

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from murmura.node.machine.control.local import LocalNode
+from testkit.processes.forked import ForkedDaemon
 from testkit.swarm.data.corpus.runs import edited, faq, write_rows
 from testkit.swarm.data.legacy.runs import legacy_run_file
 from testkit.swarm.huggingface.folders import make_folder
@@ -63,6 +65,11 @@ def run_file_of(variant, folder, released):
         run += f"[collective]\n{VARIANTS[variant]}\n"
     (path := folder / "run.toml").write_text(run)
     return path
+
+
+def start_node(folder, *flags, release=None):
+    """Start a node of an earlier release, or else of this checkout."""
+    return LocalNode(folder, *flags, **release) if release else ForkedDaemon(folder, *flags)
 
 
 @pytest.fixture(scope="module", params=RELEASES)

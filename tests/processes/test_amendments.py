@@ -1,6 +1,5 @@
 """Real daemons follow amendments in every mode."""
 
-import functools
 import re
 from pathlib import Path
 
@@ -8,12 +7,13 @@ import pytest
 import torch
 
 from murmura.node.commands.cli.commands.new import run_file_for
-from murmura.node.machine.control.local import LocalNode
 from murmura.node.stored.amendments.keys import default_key
 from testkit.node.owners import security_table
-from testkit.node.processes import Daemon, daemons
+from testkit.node.processes import daemons
+from testkit.processes.forked import ForkedDaemon
 from tests.processes.amending import FLAGS, amend, finished, until, weights
 from tests.processes.releases import released as released
+from tests.processes.releases import start_node
 
 pytestmark = pytest.mark.process
 
@@ -41,12 +41,13 @@ def start(tmp_path_factory):
             + security_table(default_key(folder / "0").peer_id)
         )
         started.append(
-            owner := Daemon(folder / "0", "--run", str(folder / "run.toml"), *FLAGS, *owner_flags)
+            owner := ForkedDaemon(
+                folder / "0", "--run", str(folder / "run.toml"), *FLAGS, *owner_flags
+            )
         )
         owner.wait_ready()
         join = ("--join", owner.ask("invite")["invite"], "--data", str(text))
-        kind = functools.partial(LocalNode, **release) if release else Daemon
-        started.append(kind(folder / "1", *join, *FLAGS, *flags))
+        started.append(start_node(folder / "1", *join, *FLAGS, *flags, release=release))
         if steps != ENDLESS:
             finished(started, 0)
         return started
@@ -170,5 +171,5 @@ def test_bans_handover_and_data_that_is_not_shared(start, tmp_path):
         b"MARKER" in f.read_bytes() for f in owner.paths.state_dir.rglob("*") if f.is_file()
     )
     owner.stop()
-    nodes.append(Daemon(owner.paths.state_dir, "--data", str(private), *FLAGS))
+    nodes.append(ForkedDaemon(owner.paths.state_dir, "--data", str(private), *FLAGS))
     assert finished(nodes[1:], 4) == {32}

@@ -10,9 +10,10 @@ from click.testing import CliRunner
 from murmura.node.commands.cli.entry import murmura as cli
 from murmura.node.commands.results.source import open_source
 from murmura.node.machine.host.config import load
-from testkit.node.processes import Daemon, daemons, murmura
+from testkit.node.processes import daemons
 from testkit.node.serving.server import served
 from testkit.patience import PATIENCE_S
+from testkit.processes.forked import ForkedDaemon, forked_murmura
 from testkit.swarm.data.corpus.runs import edited, write_routed_run, write_rows
 from testkit.swarm.huggingface.families import write_family
 
@@ -56,13 +57,15 @@ def test_experts_are_shared_routed_withdrawn_updated_and_removed(tmp_path_factor
     folder = tmp_path_factory.mktemp("e")
     model = write_family("smollm2", folder / "model")
     shelves, zoo = write_faq(folder, "shelves", "bells"), write_faq(folder, "zoo", "hay")
-    new = murmura("new", shelves, "--model", str(model), "--experts", "--passes", "10", home=folder)
+    new = forked_murmura(
+        "new", shelves, "--model", str(model), "--experts", "--passes", "10", home=folder
+    )
     assert "averaging is better" in new.stderr
     (folder / "run.toml").write_text(new.stdout)
     with daemons() as started:
 
         def start(name, *flags):
-            started.append(Daemon(folder / name, *flags, "--name", name, "--threads", "1"))
+            started.append(ForkedDaemon(folder / name, *flags, "--name", name, "--threads", "1"))
             started[-1].wait_ready()
             return started[-1]
 
@@ -119,13 +122,15 @@ def test_a_paused_member_exchanges_and_withdraws_experts_without_torch(tmp_path_
     file = write_routed_run(folder)
     file.write_text(edited(file.read_text(), steps=4))
     with daemons() as started:
-        started.append(owner := Daemon(folder / "owner", str(file), "--threads", "1"))
+        started.append(owner := ForkedDaemon(folder / "owner", str(file), "--threads", "1"))
         owner.wait_ready()
         wait_for(owner, finished=True)
         command(owner, "pause")
         wait_for(owner, "holding", experts=1)
         flags = "--join", owner.ask("invite")["invite"], "--threads", "1"
-        started.append(member := Daemon(folder / "member", write_faq(folder, "zoo", "hay"), *flags))
+        started.append(
+            member := ForkedDaemon(folder / "member", write_faq(folder, "zoo", "hay"), *flags)
+        )
         member.wait_ready()
         wait_for(member, experts=2, copies=1)
         assert "2 experts stored" in command(owner, "status").stdout

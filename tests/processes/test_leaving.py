@@ -9,7 +9,8 @@ import pytest
 
 from murmura.node import exit_codes
 from murmura.swarm.inputs.data.legacy.text import read_text
-from testkit.node.processes import Daemon, daemons
+from testkit.node.processes import daemons
+from testkit.processes.forked import ForkedDaemon
 
 pytestmark = [pytest.mark.process, pytest.mark.guard]
 
@@ -43,7 +44,7 @@ def test_one_part_that_cannot_be_written_costs_no_expert_and_is_told(tmp_path: P
     sha256 = read_text(str(text), bytes_max=1 << 20).sha256
     run.write_text(RUN.format(text=text, sha256=sha256))
     with daemons() as started:
-        node = Daemon(tmp_path / "node", "--run", str(run), "--checkpoint-every-s", "600")
+        node = ForkedDaemon(tmp_path / "node", "--run", str(run), "--checkpoint-every-s", "600")
         started.append(node)
         node.wait_ready()
         status = node.wait_until(lambda status: status["services"].get("moe", {}).get("step"))

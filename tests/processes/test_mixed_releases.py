@@ -12,7 +12,7 @@ from murmura.node.machine.control.local import MURMURA, LocalNode
 from murmura.protocols.version import __version__
 from testkit.patience import PATIENCE_S
 from testkit.processes.pipeline_nodes import USUAL
-from tests.processes.releases import TEXT_MODEL, TRAINING, run_file_of
+from tests.processes.releases import TEXT_MODEL, TRAINING, run_file_of, start_node
 from tests.processes.releases import released as released
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -73,8 +73,8 @@ def test_releases_train_together_without_protocol_faults(
     with ExitStack() as stack:
         nodes = []
         for number, release in enumerate(releases.split()):
-            options = released if release == "old" else {}
-            nodes.append(stack.enter_context(LocalNode(folder / str(number), *flags, **options)))
+            node = start_node(folder / str(number), *flags, release=release == "old" and released)
+            nodes.append(stack.enter_context(node))
             nodes[-1].wait_ready(PATIENCE_S)
             flags = ("--join", nodes[0].ask("invite")["invite"], *of_members)
         train_together(nodes, mode)
@@ -90,14 +90,14 @@ def test_a_fleet_is_upgraded_one_node_at_a_time(tmp_path_factory, released, mode
     first, of_members = write_run(folder, released, mode)
     with ExitStack() as stack:
 
-        def start(number, flags, **options):
-            node = stack.enter_context(LocalNode(folder / str(number), *flags, **options))
+        def start(number, flags, release=None):
+            node = stack.enter_context(start_node(folder / str(number), *flags, release=release))
             node.wait_ready(PATIENCE_S)
             return node
 
-        nodes = [start(0, first, **released)]
+        nodes = [start(0, first, released)]
         later = ("--join", nodes[0].ask("invite")["invite"], *of_members)
-        nodes += [start(number, later, **released) for number in (1, 2)]
+        nodes += [start(number, later, released) for number in (1, 2)]
         steps = train_together(nodes, mode)
         for number, flags in enumerate([first, later, later]):
             before = nodes[number].ask("status")
@@ -122,11 +122,11 @@ def exit_code_of_status(node):
 def test_a_joiner_learns_which_release_is_too_old(tmp_path_factory, released, joiner):
     folder = tmp_path_factory.mktemp("o")
     flags, of_members = write_run(folder, released, "collective")
-    of_first, of_second = ({}, released) if joiner == "old" else (released, {})
-    with LocalNode(folder / "0", *flags, **of_first) as first:
+    of_first, of_second = (None, released) if joiner == "old" else (released, None)
+    with start_node(folder / "0", *flags, release=of_first) as first:
         first.wait_ready(PATIENCE_S)
         flags = ("--join", first.ask("invite")["invite"], *of_members)
-        with LocalNode(folder / "1", *flags, **of_second) as second:
+        with start_node(folder / "1", *flags, release=of_second) as second:
             second.wait_ready(PATIENCE_S)
             refusal = f"Murmura 0.10.0 cannot share a run with {__version__}: upgrade it"
             second.wait_until(lambda status: refusal in str(status), PATIENCE_S)
@@ -143,8 +143,8 @@ def test_each_workload_and_defence_averages_with_an_earlier_release(
     flags = ("--run", str(run_file_of(variant, folder, released)))
     with ExitStack() as stack:
         nodes = []
-        for number, options in enumerate([released, {}]):
-            node = LocalNode(folder / str(number), *flags, *USUAL, **options)
+        for number, release in enumerate([released, None]):
+            node = start_node(folder / str(number), *flags, *USUAL, release=release)
             nodes.append(stack.enter_context(node))
             node.wait_ready(PATIENCE_S)
             flags = ("--join", nodes[0].ask("invite")["invite"], "--data", str(folder / "text.txt"))

@@ -7,8 +7,9 @@ import time
 import pytest
 
 from testkit.fakes.metadata import MetadataServer, served
-from testkit.node.processes import Daemon, daemons
+from testkit.node.processes import daemons
 from testkit.patience import PATIENCE_S
+from testkit.processes.forked import ForkedDaemon
 from testkit.processes.swarm import write_run_file
 
 pytestmark = [pytest.mark.process, pytest.mark.soak]
@@ -21,7 +22,9 @@ def test_a_node_that_is_preempted_has_written_what_it_held_and_ends_in_good_orde
     flags = ("--run", str(write_run_file(folder, replicas=1, stages=1)), "--threads", "1")
     cloud = MetadataServer()
     with served(cloud.answer) as address, daemons() as started:
-        node = Daemon(folder / "node", *flags, "--notices", "aws", "--notices-address", address)
+        node = ForkedDaemon(
+            folder / "node", *flags, "--notices", "aws", "--notices-address", address
+        )
         started.append(node)
         node.wait_ready()
         status = node.wait_until(lambda s: s["services"].get("pipeline", {}).get("step"))

@@ -6,7 +6,8 @@ import torch
 from murmura.node.commands.cli.commands.new import run_file_for
 from murmura.node.stored.amendments.keys import default_key
 from testkit.node.owners import security_table
-from testkit.node.processes import Daemon, daemons
+from testkit.node.processes import daemons
+from testkit.processes.forked import ForkedDaemon
 from testkit.swarm.data.corpus.runs import edited, write_rows
 from tests.processes.amending import FLAGS, amend, finished, weights
 
@@ -18,7 +19,7 @@ def found(folder, started, *flags, **options):
     text = run_file_for(str(folder / "text.txt"), context=16, tokens=24 * 4 * 16, **options)
     text = edited(text, layers=1, width=16) + security_table(default_key(folder / "0").peer_id)
     (folder / "run.toml").write_text(text)
-    started.append(owner := Daemon(folder / "0", str(folder / "run.toml"), *FLAGS, *flags))
+    started.append(owner := ForkedDaemon(folder / "0", str(folder / "run.toml"), *FLAGS, *flags))
     owner.wait_ready()
     return owner, ("--join", owner.ask("invite")["invite"], *FLAGS)
 
@@ -29,12 +30,12 @@ def test_a_run_on_own_data_is_extended_and_rewound(tmp_path_factory):
     mine = str(write_rows(folder / "mine.jsonl", rows[:100]))
     with daemons() as started:
         owner, join = found(folder, started, "--private", own_data=True, members=2)
-        started.append(member := Daemon(folder / "1", mine, "--column", "body", *join))
+        started.append(member := ForkedDaemon(folder / "1", mine, "--column", "body", *join))
         assert finished(started, 0) == {24}
         assert "its own data" in owner.command("amend", "--data", mine).stderr
         member.stop()
         write_rows(folder / "mine.jsonl", rows)
-        started.append(member := Daemon(folder / "1", *FLAGS))
+        started.append(member := ForkedDaemon(folder / "1", *FLAGS))
         amend(owner, "--steps", "+8", "--lr", "0.01", "--rewind", "16")
         assert finished([owner, member], 1) == {32}
         assert member.ask("status")["services"]["collective"]["steps_trained"] > 0
@@ -52,7 +53,7 @@ def test_a_late_member_needs_no_text_of_an_amended_run(tmp_path_factory):
         amend(owner, "--steps", "+8", "--data", str(folder / "text.txt"))
         finished(started, 1)
         started.append(
-            late := Daemon(folder / "1", "--join", owner.ask("invite")["invite"], *FLAGS)
+            late := ForkedDaemon(folder / "1", "--join", owner.ask("invite")["invite"], *FLAGS)
         )
         assert finished(started, 1) == {20}
         assert torch.equal(weights(owner), weights(late))

@@ -16,6 +16,7 @@ from murmura.node.machine.control.local import MURMURA
 from murmura.node.machine.host.limits import usage_of
 from testkit.node.processes import Daemon, daemons, environment
 from testkit.patience import PATIENCE_S
+from testkit.processes.forked import ForkedDaemon
 from testkit.processes.swarm import write_run_file
 
 pytestmark = pytest.mark.process
@@ -109,7 +110,7 @@ def test_the_last_holder_of_a_stage_of_a_run_that_is_over_has_it_still_when_it_i
 
 
 def start(started: list[Daemon], folder: Path, *flags: str) -> Daemon:
-    node = Daemon(folder, *flags, *FLAGS)
+    node = ForkedDaemon(folder, *flags, *FLAGS)
     started.append(node)
     node.wait_ready()
     return node

@@ -1,7 +1,6 @@
 """State directories that earlier releases wrote are exported unchanged, and their runs resume."""
 
 import json
-import os
 import subprocess
 from contextlib import ExitStack, contextmanager
 
@@ -9,9 +8,11 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
-from murmura.node.machine.control.local import MURMURA, LocalNode, stop_all
+from murmura.node.machine.control.local import stop_all
+from testkit.contract.runs import command
 from testkit.patience import PATIENCE_S
-from tests.processes.releases import TEXT_MODEL, TRAINING, VARIANTS, run_file_of
+from testkit.processes.pipeline_nodes import USUAL
+from tests.processes.releases import TEXT_MODEL, TRAINING, VARIANTS, run_file_of, start_node
 from tests.processes.releases import released as released
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -32,13 +33,9 @@ def section(status):
     return status["services"].get("collective", {})
 
 
-def exported(folder, name, command, environ):
-    export = [*command, "export", folder / name, "--state-dir", folder / "node"]
-    subprocess.run(export, env=environ, check=True, timeout=PATIENCE_S)
-    if (folder / name).is_dir():
-        (file,) = (folder / name).glob("*.safetensors")
-        return load_file(file)
-    return load_file(folder / name)
+def tensors_in(export):
+    (file,) = export.glob("*.safetensors") if export.is_dir() else [export]
+    return load_file(file)
 
 
 @pytest.mark.parametrize("released", ["54ddfb1"], indirect=True)
@@ -46,16 +43,18 @@ def exported(folder, name, command, environ):
 def test_a_released_state_is_exported_and_resumed(tmp_path_factory, released, variant):
     folder = tmp_path_factory.mktemp("r")
     flags = ("--run", str(run_file_of(variant, folder, released)), "--threads", "1")
-    with LocalNode(folder / "node", *flags, **released) as node:
+    with start_node(folder / "node", *flags, release=released) as node:
         node.wait_ready(PATIENCE_S)
         before = node.wait_until(lambda status: section(status).get("rounds"), PATIENCE_S)
         assert node.stop() == 0
 
-    theirs = exported(folder, "theirs", **released)
-    ours = exported(folder, "ours", MURMURA, os.environ)
-    torch.testing.assert_close(ours, theirs, rtol=0, atol=0)
+    ours, theirs = folder / "ours", folder / "theirs"
+    export = [*released["command"], "export", theirs, "--state-dir", folder / "node"]
+    subprocess.run(export, env=released["environ"], check=True, timeout=PATIENCE_S)
+    command(folder / "node", "export", ours)
+    torch.testing.assert_close(tensors_in(ours), tensors_in(theirs), rtol=0, atol=0)
 
-    with LocalNode(folder / "node", "--threads", "1") as node:
+    with start_node(folder / "node", "--threads", "1") as node:
         node.wait_ready(PATIENCE_S)
         after = node.wait_until(lambda status: section(status).get("steps_trained"), PATIENCE_S)
         assert after["run"]["run_id"] == before["run"]["run_id"]
@@ -67,7 +66,7 @@ def test_a_released_state_is_exported_and_resumed(tmp_path_factory, released, va
 
 
 @contextmanager
-def trained(folder, mode, steps, *flags, **release):
+def trained(folder, mode, steps, *flags, release=None):
     """Yield the statuses of a run's nodes once they have reached a step, and then stop them."""
 
     def has_trained(status):
@@ -76,7 +75,7 @@ def trained(folder, mode, steps, *flags, **release):
     with ExitStack() as stack:
         nodes, source = [], ("--run", str(folder / "run.toml"))
         for number in range(2 if mode == "pipeline" else 1):
-            node = LocalNode(folder / f"n{number}", *source, "--threads", "1", *flags, **release)
+            node = start_node(folder / f"n{number}", *source, *USUAL, *flags, release=release)
             nodes.append(stack.enter_context(node))
             node.wait_ready(PATIENCE_S)
             source = ("--join", nodes[0].ask("invite")["invite"])
@@ -87,10 +86,8 @@ def trained(folder, mode, steps, *flags, **release):
 
 def checkpoints(folder):
     """Return the checkpoints of all nodes, earliest first."""
-    listings = (
-        subprocess.check_output([*MURMURA, "checkpoints", "list", "--json", "--state-dir", node])
-        for node in folder.glob("n[0-9]")
-    )
+    nodes = folder.glob("n[0-9]")
+    listings = (command(node, "checkpoints", "list", "--json").stdout for node in nodes)
     found = [one for listing in listings for one in json.loads(listing)["checkpoints"]]
     return sorted(found, key=lambda one: one["step"])
 
@@ -114,7 +111,7 @@ def test_every_part_continues_from_its_stored_weights(tmp_path_factory, released
         f'name = "stored"\nmode = "{mode}"\n{data}{TEXT_MODEL}{TRAINING}'
         f"[optimizer]\nlr = {RATE}\n[{mode}]\n{TABLES[mode]}\n"
     )
-    with trained(folder, mode, STEPS, **released) as statuses:
+    with trained(folder, mode, STEPS, release=released) as statuses:
         before = identities(statuses)
     earlier = checkpoints(folder)
     stored = {one["part"]: (one["step"], weights(one)) for one in earlier}

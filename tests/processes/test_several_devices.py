@@ -7,7 +7,8 @@ import signal
 import pytest
 
 from murmura.node.machine.host.identity import Identity
-from testkit.node.processes import Daemon, daemons, murmura
+from testkit.node.processes import daemons
+from testkit.processes.forked import ForkedDaemon, forked_murmura
 from testkit.swarm.huggingface.folders import make_folder
 from tests.devices.runs import until
 
@@ -24,7 +25,7 @@ def sibling(status):
 
 def ask_sibling(node, command):
     folder = sibling(node.ask("status"))["state_dir"]
-    done = murmura(command, "--json", "--state-dir", folder, home=node.paths.state_dir)
+    done = forked_murmura(command, "--json", "--state-dir", folder, home=node.paths.state_dir)
     return json.loads(done.stdout)
 
 
@@ -43,10 +44,10 @@ def found(folder, stages, *flags):
     (folder / "text.txt").write_text("".join(f"{n} and {n} make {2 * n}.\n" for n in range(2000)))
     options = f"--model {make_folder(folder / 'model')} --stages {stages} --lora 2 --context 16"
     options += f" --tflops 0.05 --tokens 1M --state-dir {folder}/a"
-    done = murmura("new", str(folder / "text.txt"), *options.split(), home=folder)
+    done = forked_murmura("new", str(folder / "text.txt"), *options.split(), home=folder)
     assert done.returncode == 0, done.stderr
     (folder / "run.toml").write_text(done.stdout)
-    return Daemon(folder / "a", str(folder / "run.toml"), "--private", *flags)
+    return ForkedDaemon(folder / "a", str(folder / "run.toml"), "--private", *flags)
 
 
 def test_one_machine_trains_through_a_crash_a_pause_an_amendment_and_a_restart(tmp_path_factory):
@@ -69,7 +70,7 @@ def test_one_machine_trains_through_a_crash_a_pause_an_amendment_and_a_restart(t
         step = section(trains_on(node))["step"]
         assert (node.stop(), node.left_behind()) == (0, set())
         assert node.json("export", str(folder / "adapters"))["step"] >= step
-        started.append(node := Daemon(folder / "a"))
+        started.append(node := ForkedDaemon(folder / "a"))
         assert section(until(node, lambda status: section(status).get("step")))["step"] >= step
         trains_on(node)
         node.kill()
@@ -89,7 +90,7 @@ def test_a_lender_shares_its_limits_and_bans_and_hands_over_both_stages(tmp_path
         owner.wait_ready()
         flags = "--device", "cpu,cpu", "--upload-mbit-s", "800", "--traffic-gb-month", "100"
         started.append(
-            lender := Daemon(folder / "b", "--join", owner.ask("invite")["invite"], *flags)
+            lender := ForkedDaemon(folder / "b", "--join", owner.ask("invite")["invite"], *flags)
         )
         status = trains_on(lender)
         limits = status["limits"], ask_sibling(lender, "status")["limits"]

@@ -11,8 +11,9 @@ import pytest
 
 from murmura.node.machine.host.limits import usage_of
 from testkit.contract.runs import command
-from testkit.node.processes import Daemon, daemons
+from testkit.node.processes import daemons
 from testkit.patience import PATIENCE_S, until
+from testkit.processes.forked import ForkedDaemon
 from tests.node.http.browsing import control_page, expect_text, press, record_alarms, save, tile
 
 pytestmark = pytest.mark.process
@@ -53,7 +54,7 @@ def owner(folder):
     data = command(folder / "o", "config", "data", text, "--kind", "examples").stdout
     (run := folder / "run.toml").write_text(RUN.format(data=data))
     with daemons() as started:
-        started.append(node := Daemon(folder / "o", "--run", str(run), "--private", *FLAGS))
+        started.append(node := ForkedDaemon(folder / "o", "--run", str(run), "--private", *FLAGS))
         node.wait_ready()
         yield node
 
@@ -175,7 +176,9 @@ def test_a_lender_joins_late_is_limited_and_stops(opened, page, owner, folder):
     invite = page.evaluate("navigator.clipboard.readText()").split()[-1]
     until(lambda: owner.ask("status")["services"]["collective"]["held_out_step"])
     with daemons() as started:
-        started.append(node := Daemon(folder / "l", "--join", invite, "--name", LONG_NAME, *FLAGS))
+        started.append(
+            node := ForkedDaemon(folder / "l", "--join", invite, "--name", LONG_NAME, *FLAGS)
+        )
         node.wait_ready()
         lenders = control_page(opened, node)
         expect_text(lenders, "#state", "training")
