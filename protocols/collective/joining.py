@@ -21,13 +21,14 @@ class Calls:
         """The version of each fragment's announced round."""
         self.latest: dict[int, tuple[PeerID, RoundBegins]] = {}
         """Each fragment's latest announcement, and its sender."""
-        self._deferred: dict[int, tuple[PeerID, RoundBegins]] = {}
+        self._deferred: dict[int, dict[PeerID, RoundBegins]] = {}
+        """By fragment, each member's latest announcement during our current round."""
 
     def note(self, peer: PeerID, call: RoundBegins, fragment: Fragment) -> None:
         """Keep an announcement. It is sent once, and may come before our previous round has ended."""
         self.latest[call.fragment] = peer, call
         if fragment.round != "none":
-            self._deferred[call.fragment] = peer, call
+            self._deferred.setdefault(call.fragment, {})[peer] = call
 
     def take_deferred(self, fragments: Sequence[Fragment]) -> list[tuple[PeerID, RoundBegins]]:
         """Return and forget the announcements that came during a round which has ended since.
@@ -37,9 +38,9 @@ class Calls:
         ended = [index for index in self._deferred if fragments[index].round == "none"]
         return [
             (peer, call)
-            for peer, call in map(self._deferred.pop, ended)
-            if call.version > fragments[call.fragment].round_version
-            or len(fragments[call.fragment].group) == 1
+            for index in ended
+            for peer, call in self._deferred.pop(index).items()
+            if call.version > fragments[index].round_version or len(fragments[index].group) == 1
         ]
 
     def hear(self, index: int, version: int, *, step: int) -> None:

@@ -34,15 +34,18 @@ def longest_round_s(world, node):
     return longest_s
 
 
+@pytest.mark.parametrize("count", [1, 3])
 @pytest.mark.parametrize("seed", range(40))
-def test_a_joiner_is_told_that_the_founder_has_taken_the_round_alone(seed):
+def test_each_joiner_is_told_that_the_founder_has_taken_the_round_alone(seed, count):
     rng = random.Random(seed)
     world = world_of(rng.choice((88, 400)), seed)
     add(world, 0, job_s=0.5)
     world.run(rng.uniform(STEP_S, 10 * STEP_S))
-    joiner = add(world, 1, job_s=0.05)
-    joiner.fetch_s = rng.uniform(0, STEP_S)
-    assert longest_round_s(world, joiner) < STEP_S / 2
+    joiners = [add(world, 1 + number, job_s=0.05) for number in range(count)]
+    fetch_s = rng.uniform(0, STEP_S)
+    for joiner in joiners:
+        joiner.fetch_s = fetch_s
+    assert longest_round_s(world, joiners[0]) < STEP_S / 2
 
 
 @pytest.mark.parametrize("lead_s", [0.5, 2.0, 6.0])
