@@ -144,7 +144,7 @@ def test_members_apply_the_amendment_of_a_paused_owner(start):
 def test_a_member_of_an_earlier_release_follows_an_extension(start, released, mode):
     owner, _ = nodes = start(mode, release=released)
     done = owner.command("amend", "--steps", "+8")
-    assert ("restart from step 24" in done.stderr) == (mode == "pipeline"), done.stderr
+    assert "Members keep their state" in done.stderr, done.stderr
     assert finished(nodes, 1) == {32}
 
 
