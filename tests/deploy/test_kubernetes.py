@@ -64,7 +64,8 @@ def _claims(resources: dict[str, dict[str, Any]]) -> dict[str, str]:
 @pytest.mark.parametrize("overlay", OVERLAYS)
 def test_a_pod_has_the_memory_and_disk_of_the_quick_start(rendered: Any, overlay: str) -> None:
     readme = (REPOSITORY / "README.md").read_text("utf-8")
-    ((memory_gb, disk_gb),) = re.findall(r"(\d+) GB of memory and up to (\d+) GB of disk", readme)
+    needs = r"(\d+) GB of memory and \d+ GB of disk, or (\d+) GB on a slow machine"
+    ((memory_gb, disk_gb),) = re.findall(needs, readme)
     (container,) = _pod(rendered(overlay))["containers"]
     requested, limit = (
         int(container["resources"][kind]["memory"].removesuffix("Gi"))

@@ -94,7 +94,8 @@ def test_a_notebook_starts_and_resumes_a_run_and_another_lends_to_it(tmp_path, m
 
     with session(tmp_path, **settings) as owner:
         owner.wait_for(INVITE)
-        assert [fact.text for fact in view_after_a_step(work).sources] == ["tiny", "faq.csv"]
+        model, data = (fact.text for fact in view_after_a_step(work).sources)
+        assert (model, data) == ("tiny, a transformer with 0.04M parameters", "faq.csv")
         owner.interrupt()
         assert "checkpoint saved at step" in owner.output()
     shutil.rmtree(work)  # the next session has only the drive

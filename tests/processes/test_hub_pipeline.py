@@ -13,7 +13,7 @@ from testkit.fakes.local_hub import MODEL
 from testkit.node.hub_models import cache, write_sharded
 from testkit.node.processes import environment
 from testkit.patience import PATIENCE_S
-from testkit.swarm.data.corpus.runs import faq, write_rows
+from testkit.swarm.data.corpus.runs import edited, faq, write_rows
 from tests.swarm.inputs.data.shards.conftest import serve as serve
 
 pytestmark = pytest.mark.process
@@ -40,7 +40,8 @@ def test_members_get_new_layers_from_each_other_and_from_the_hub(tmp_path, tmp_p
     folder = tmp_path_factory.mktemp("h")
     data = write_rows(folder / "faq.jsonl", faq(40))
     run_file = folder / "run.toml"
-    run_file.write_text(command(folder / "a", "new", data, "--model", MODEL, *NEW.split()).stdout)
+    written = command(folder / "a", "new", data, "--model", MODEL, *NEW.split()).stdout
+    run_file.write_text(edited(written, spares=False))  # every member fetches a stage
     command(folder / "a", "plan", run_file, "--nodes", 3, "--seconds", 1)
     command(folder / "a", "config", "check", run_file)
     command(folder / "a", "eval", run_file, "--list")

@@ -91,9 +91,10 @@ def test_a_run_that_is_over_is_prolonged_in_another_split(
         swarm.run_file = prolong(folder, start)
         check = ended["first"].command("config", "check", str(swarm.run_file))
         assert "changed: training.steps: 6 -> 10" in check.stdout, check.stderr
-        for name in ("first", "second", "without a file"):
-            swarm.start(name, "--no-train")
-        newcomer = swarm.nodes["without a file"]
+        swarm.start("first", "--no-train")
+        # An invite alone would not make it share the files of the earlier, private run.
+        swarm.start("second", "--run", str(swarm.run_file), "--no-train")
+        newcomer = swarm.start("without a file", "--no-train")
         swarm.wait(lambda: all(serves(node) for node in swarm.living()))
         assert {swarm.step(node) for node in swarm.living()} == {STEPS}
         assert len(list(newcomer.paths.state_dir.glob("runs/*/start/*/*.safetensors"))) == 2
