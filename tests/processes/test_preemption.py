@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import functools
 import random
 import signal
 import socket
@@ -25,14 +24,16 @@ from testkit.patience import PATIENCE_S
 from testkit.processes.forked import ForkedDaemon
 from testkit.processes.points import done_in_step, order
 from testkit.processes.swarm import MICROBATCHES, STAGES, ProcessSwarm, pipeline, process_swarm
+from testkit.swarm.data.corpus.runs import edited
 
 pytestmark = [pytest.mark.process, pytest.mark.soak]
 
 NAMES = tuple(f"n{number}" for number in range(8))
-STEPS = 600
 WITHIN_S = 10.0
 EVERY = 8
 FLAGS = ("--checkpoint-every-steps", str(EVERY))
+CONSTANT_RATE = "[optimizer]\nlr = 0.003\nlr_min = 0.003\n"
+"""With it, the endless run has at every step the model of a run that ends there."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +97,8 @@ class Fleet:
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
     """Eight nodes that train, each with a checkpoint on its disk."""
     folder = tmp_path_factory.mktemp("preemption")
-    with process_swarm(folder, steps=STEPS, dtype="float64") as swarm:
+    with process_swarm(folder, dtype="float64") as swarm:
+        swarm.run_file.write_text(swarm.run_file.read_text() + CONSTANT_RATE)
         fleet = Fleet(swarm)
         for name in NAMES:
             node = fleet.start(name)
@@ -116,7 +118,7 @@ def test_half_of_the_nodes_go_inside_ten_seconds_and_come_back(
     fleet: Fleet, seed: int, tmp_path: Path
 ) -> None:
     fleet.preempt(draw(seed))
-    check_end(fleet, tmp_path)
+    check_model(fleet.swarm, tmp_path)
 
 
 @pytest.mark.parametrize("decide", [False, True], ids=["the rest waits", "the rest decides"])
@@ -134,8 +136,8 @@ def test_all_nodes_of_a_stage_are_killed_at_once_and_the_run_goes_on_from_a_chec
     went = tuple((0.0, name, signal.SIGKILL) for name in victims)
     fleet.preempt(Preemption(went, tuple((1.0, name) for name in reversed(victims))))
     swarm.wait(lambda: begun_again(swarm))
-    check_end(fleet, tmp_path)
     assert min(begun_again(swarm), key=lambda record: record.index).step % EVERY == 0
+    check_model(swarm, tmp_path)
 
 
 def hold_between_checkpoints(swarm: ProcessSwarm, node: ForkedDaemon) -> None:
@@ -154,23 +156,25 @@ def peer_of(node: Daemon) -> PeerID:
     return Identity.load_or_create(node.paths.state_dir / "identity.key").peer_id
 
 
-def check_end(fleet: Fleet, folder: Path) -> None:
-    """All of them train to the last step, and the model is the one that one process makes, each microbatch counted once."""
-    swarm = fleet.swarm
+def check_model(swarm: ProcessSwarm, folder: Path) -> None:
+    """All nodes train again. Their model is that of one process, with each microbatch counted once."""
     swarm.wait_whole()
-    assert swarm.step(swarm.nodes[NAMES[0]]) < STEPS, "they came back to a run that was over"
-    for goal in range(50, STEPS + 1, 50):
-        swarm.wait(functools.partial(have_reached, swarm, goal))
-    model = folder / "model.safetensors"
-    assert swarm.living()[-1].command("export", str(model)).returncode == 0
-    compared = compare(swarm.run_file, model)
-    assert compared.trained_on == {s: list(range(MICROBATCHES)) for s in range(1, STEPS + 1)}
-    journals = [swarm.records(node) for node in swarm.nodes.values()]
+    node = swarm.living()[-1]
+    returned_at = swarm.step(node)
+    swarm.wait_steps(2 * EVERY, seen_by=node)
+    model, shorter = folder / "model.safetensors", folder / "run.toml"
+    steps = node.json("export", str(model), "--last")["step"]
+    assert steps > returned_at
+    swarm.kill_all()
+
+    shorter.write_text(edited(swarm.run_file.read_text(), steps=steps))
+    compared = compare(shorter, model)
+    assert compared.trained_on == {s: list(range(MICROBATCHES)) for s in range(1, steps + 1)}
+    journals = [
+        [record for record in swarm.records(each) if record.step <= steps]
+        for each in swarm.nodes.values()
+    ]
     accounts = audit(journals, stages=STAGES, expected=compared.trained_on)
     assert accounts.problems == ()
     assert (accounts.missing, accounts.repeated) == (0, 0)
     assert compared.parameter_difference <= PARAMETER_DIFFERENCE_MAX["float64"]
-
-
-def have_reached(swarm: ProcessSwarm, step: int) -> bool:
-    return all(swarm.step(node) >= step for node in swarm.living())
