@@ -105,9 +105,9 @@ def test_every_listed_exemption_is_used_by_a_check():
 
 @pytest.mark.slow
 @pytest.mark.long
-@pytest.mark.parametrize("first", [pytest.param(1000, marks=pytest.mark.guard), 1005])
-def test_a_seed_of_each_mode_breaks_no_invariant(first):
-    done = week("--json", "--jobs", 1, "--first", first, "--seeds", len(MODES), "--no-reference")
+@pytest.mark.guard
+def test_a_seed_of_each_mode_breaks_no_invariant():
+    done = week("--json", "--jobs", 1, "--first", 1000, "--seeds", len(MODES), "--no-reference")
     assert done.returncode == 0, done.stdout + done.stderr
     assert json.loads(done.stdout)["seeds_per_mode"] == 1
 
@@ -125,10 +125,12 @@ def test_the_stored_weeks_pass_and_have_the_right_results(mode):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(1005, 1010))
-def test_a_seed_gives_the_same_week_in_every_process(seed):
+def test_a_further_seed_passes_and_gives_the_same_week_in_every_process(seed):
     def log():
+        done = week("--replay", seed)
+        assert done.returncode == 0, done.stdout
         of_the_real_machine = r"(\w+_mb|microbatch_tokens|control\.sock after_s)=[\d.]+"
-        return re.sub(of_the_real_machine, "", week("--replay", seed).stderr).splitlines()
+        return re.sub(of_the_real_machine, "", done.stderr).splitlines()
 
     first = log()
     assert len(first) > 100
