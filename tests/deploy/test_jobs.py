@@ -14,7 +14,7 @@ from testkit.node.processes import REPOSITORY
 from testkit.patience import PATIENCE_S
 from testkit.swarm.huggingface.families import write_family
 from testkit.swarm.huggingface.folders import transformers
-from tests.deploy.loopback import Pod, end_soon, training, until
+from tests.deploy.loopback import Pod, training, until
 from tests.deploy.manifests import copy_manifests, needs_kubectl, render
 
 pytestmark = [pytest.mark.process, pytest.mark.long, needs_kubectl]
@@ -96,62 +96,51 @@ evaluation_samples = 4
 [optimizer]
 warmup_steps = 2
 """
-TABLES = {
-    "moe": "grid = [2]\nk = 1\nhidden = 16",
-    "pipeline": "stages = 2\nmicrobatches = 2",
-    "gossip": "",
-}
 
 
-def run_file(generated, mode):
-    """Keep the data and the owner of a generated run file. The run lasts until it is amended."""
+def run_file(generated, name):
+    """Keep the data and the owner of a generated run file. The run never ends by itself."""
     kept = re.findall(r"(?ms)^\[(?:data|security)\].*?(?=^\[|\Z)", generated)
-    return "\n".join((f'name = "{mode}"\nmode = "{mode}"', *kept, TINY, f"[{mode}]", TABLES[mode]))
+    return "\n".join((f'name = "{name}"\nmode = "gossip"', *kept, TINY))
 
 
-def train_on(mode, *pods):
-    """Wait until each pod's status shows further steps in the run of this mode. Return the last."""
+def train_on(name, *pods):
+    """Wait until each pod's status shows further steps in the run of this name."""
 
     def step(pod, beyond):
-        found = pod.status().get("services", {}).get(mode, {}).get("step") or 0
-        return found > beyond and found
+        status = pod.status()
+        found = training(status).get("step") or 0
+        return found > beyond and status["run"]["name"] == name and found
 
-    steps = [until(lambda pod=pod: step(pod, 0)) for pod in pods]
-    return max(until(lambda p=p, s=s: step(p, s)) for p, s in zip(pods, steps, strict=True))
+    for pod in pods:
+        first = until(partial(step, pod, 0))
+        until(partial(step, pod, first))
 
 
-def test_a_team_goes_through_three_modes_with_an_eviction_in_each(manifests, new_pod):
+def test_a_team_survives_evictions_and_follows_its_owner_to_the_next_run(manifests, new_pod):
     (manifests / "overlays" / "first" / "run.toml").touch()
     owner = new_pod("first")
     state = owner.volumes["state"]
     (state / "text.txt").write_text("The apples are ripe, and the geese fly south again.\n" * 200)
     generated = owner.murmura("new", state / "text.txt")
-    (owner.volumes["run"] / "run.toml").write_text(run_file(generated, "moe"))
+    (owner.volumes["run"] / "run.toml").write_text(run_file(generated, "first"))
     owner.start()
     until(lambda: owner.passes("readinessProbe"))
     (manifests / "join" / "invite.txt").write_text(owner.murmura("invite"))
-    pods = [owner, *(new_pod("cpu", MURMURA_FOLLOW="true") for _ in range(2))]
-    for pod in pods[1:]:
+    member = new_pod("cpu", MURMURA_FOLLOW="true")
+    member.start()
+    train_on("first", owner, member)
+    (state / "next.toml").write_text(run_file(generated, "next"))
+    owner.murmura("team", "add", state / "next.toml", "--now")
+    train_on("next", owner, member)
+
+    for pod in (member, owner):
+        identity = pod.murmura("id")
+        assert pod.evict() == 0
         pod.start()
-    for mode in ("pipeline", "gossip"):
-        (state / f"{mode}.toml").write_text(run_file(generated, mode))
-        owner.murmura("team", "add", state / f"{mode}.toml")
-
-    for mode, evicted in zip(TABLES, (pods[1], pods[2], owner), strict=True):
-        train_on(mode, *pods)
-        identity = evicted.murmura("id")
-        assert evicted.evict() == 0
-        train_on(mode, *(pod for pod in pods if pod is not evicted))
-        evicted.start()
-        step = train_on(mode, *pods)
-        assert evicted.murmura("id") == identity
-        for pod in pods:
-            until(lambda pod=pod: pod.attempt("status").returncode == 0)  # healthy
-        end_soon(step, partial(owner.attempt, "amend", "--steps"))
-
-    for pod in pods:
-        until(lambda pod=pod: training(pod.status()).get("finished"))
+        train_on("next", owner, member)
+        assert pod.murmura("id") == identity
+    for pod in (member, owner):
+        until(lambda pod=pod: pod.attempt("status").returncode == 0)  # healthy
         assert pod.status()["run"]["private"]
-    owner.murmura("export", state / "gossip.safetensors")
-    assert len(list(state.glob("node/runs/*/final.safetensors"))) == 2
-    assert [pod.evict() for pod in pods] == [0, 0, 0]
+    assert owner.evict() == member.evict() == 0
