@@ -61,6 +61,7 @@ def _claims(resources: dict[str, dict[str, Any]]) -> dict[str, str]:
     }
 
 
+@pytest.mark.smoke  # it reads the README
 @pytest.mark.parametrize("overlay", OVERLAYS)
 def test_a_pod_has_the_memory_and_disk_of_the_quick_start(rendered: Any, overlay: str) -> None:
     readme = (REPOSITORY / "README.md").read_text("utf-8")
