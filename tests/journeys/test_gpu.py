@@ -49,7 +49,9 @@ def test_a_daemon_with_two_devices_trains_with_an_ordinary_one(machines):
     machines[0].run("murmura new letters > run.toml")
     edit_run_file(machines[0], steps=40, peers_to_start=2)
     founder = machines[0].start("murmura run run.toml --public --share-text")
-    joiner = machines[1].start(join.replace("all", "cpu,cpu"), founder.invite())
+    join = join.replace("all", "cpu,cpu --stay --no-follow --no-service")
+    joiner = machines[1].start(join, founder.invite())
+    joiner.answer("Hours to train")
     finish(founder, joiner, tolerance=1e-5)  # two devices add up the validation loss differently
     for machine in machines:
         machine.run("murmura export model.safetensors")

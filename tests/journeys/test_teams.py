@@ -61,8 +61,10 @@ def test_three_members_complete_runs_of_three_modes_from_one_invite(machines):
     first = owner.start(start)
     first.expect("expected traffic: roughly")
     invite = json.loads(owner.run("murmura invite --json"))["invite"]
-    second = friend.start(join, invite)
-    third = absent.start(f"{join} --upload-mbit-s 80 --traffic-gb-month 5", invite)
+    second = friend.start(f"{join} --no-service", invite)
+    third = absent.start(f"{join} --no-service --upload-mbit-s 80 --traffic-gb-month 5", invite)
+    for member in (second, third):
+        member.answer("Hours to train")
     *_, before = finish("gossip", first, second, third)
     stop(third)
 

@@ -9,7 +9,7 @@ import trio
 
 from murmura.node.daemon.participation.participation import Participation
 from murmura.node.machine.host.config import EffectiveSettings, NodeConfig
-from murmura.node.machine.host.logs import DETAIL
+from murmura.node.machine.host.logs import DETAIL, DISPLAY
 from murmura.node.modes import info_of
 from murmura.node.stored.forecast.traffic import expected_traffic
 from murmura.node.stored.run.choice import Choice
@@ -22,7 +22,8 @@ async def disclose(participation: Participation, effective: EffectiveSettings) -
     """An invite says nothing about its run, so the second line may have to wait for a peer."""
     membership = participation.membership
     choice = Choice.of(effective, membership.run_id, membership.spec)
-    log.info("run: %s, because %s", choice.title, choice.reason, extra=DETAIL)
+    visibility = DISPLAY if choice.follows_team else DETAIL  # no command has named a team's run
+    log.info("run: %s, because %s", choice.title, choice.reason, extra=visibility)
     await participation.joining.run_known.wait()
     private = membership.run_key is not None
     text = what_leaves(

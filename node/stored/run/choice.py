@@ -36,10 +36,14 @@ class Choice:
         return f"{shown(self.spec.name)} ({short})" if self.spec else short
 
     @property
+    def follows_team(self) -> bool:
+        return self.setting.origin == TEAM
+
+    @property
     def reason(self) -> str:
         if self.setting.origin == NAMED:
             return "it was selected by its name"
-        if self.setting.origin == TEAM:
+        if self.follows_team:
             return "this node has moved to it with its team"
         if not (self.setting.is_typed or self.setting.is_configured):
             return "it is this node's last run"
