@@ -12,6 +12,8 @@ ALL_EXTRAS = import tomllib; print(*(name for name in tomllib.load(open("pyproje
 JOBS ?= $(shell expr $$(nproc) + 1)
 PYTEST_ALONE = $(BIN)/python -m pytest -q --durations 10 -p tests.selection
 PYTEST = $(PYTEST_ALONE) -n $(JOBS) --maxprocesses 8 --dist loadfile --no-loadscope-reorder $(RESUME)
+# One test boots a virtual machine, and another plays all stored weeks of a mode.
+PATIENT := -o faulthandler_timeout=5400
 # A hash of the tracked files' contents, including uncommitted changes.
 CONTENT = $(shell { git rev-parse 'HEAD^{tree}'; git diff HEAD; } | git hash-object --stdin)
 QUICK := smoke or not (process or slow)
@@ -116,12 +118,12 @@ test-deploy: JOBS = 3
 test-deploy: setup ## The units under systemd, the image, the manifests and the alerts. Needs root.
 	tests/deploy/live/prepare.sh $(DEPLOY_CACHE) $(BIN)/python
 	DEPLOY_CACHE=$(abspath $(DEPLOY_CACHE)) unshare --net --pid --mount-proc --kill-child \
-	  sh -c 'ip link set lo up && $(PYTEST) -o faulthandler_timeout=5400 $(LIVE); exit $$?'
+	  sh -c 'ip link set lo up && $(PYTEST) $(PATIENT) $(LIVE); exit $$?'
 
 test-all: export RESUME = --resume=build/passed/$(CONTENT)
 test-all: lint ## All of the above but test-gpu and test-newest, every process test, simulator seed and injected bug. Resumes after a break.
 	$(INSTALL) -e '.[clients]' || echo "without the extra 'clients'; its tests are skipped" >&2
-	$(PYTEST) -m "not process and not soak"
+	$(PYTEST) $(PATIENT) -m "not process and not soak"
 	$(MAKE) test-processes test-install test-deploy
 
 soak: setup ## The longest process tests, then MINUTES (30) of nodes joining and leaving.
